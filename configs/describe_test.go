@@ -28,7 +28,7 @@ func TestDescribe(t *testing.T) {
 		{withSecond("backup: true"), "2 servers execute"},
 		{svcWith("protocol: http"), "1 server executes each request. Server failure: idle connections move, reads continue if"},
 		{svcWith("legs: 1", "protocol: hl7"), "requests in flight fail"},
-		{sub(two, "protocol: http\n        servers: [{name: s1, address: 10.9.0.11}]"), "there is no other server"},
+		{strings.Replace(svcWith("protocol: http"), two, "servers: [{name: s1, address: 10.9.0.11}]", 1), "there is no other server"},
 		{atPort("443"), "end if they are encrypted"},
 		{atPort("443", "protocol: http"), "end if they are encrypted"},
 
@@ -58,19 +58,15 @@ func TestDescribeSharedMarks(t *testing.T) {
 		"protocol: ftp, legs: 1, " + two: false,
 		"protocol: ftp, " + elsewhere:    false,
 	} {
-		c := parse(t, base+"      - {name: data, ports: [2121], "+keys+"}\n")
+		c := parse(t, base+"      - {name: data, ports: [2121], "+answered(keys)+"}\n")
 		v := &c.VirtualIPs[0]
 		equal(t, keys, strings.Contains(c.Describe(v, &v.Services[0]), "stale for service data"), want)
 	}
 }
 
 func TestLikelyMistakes(t *testing.T) {
-	byDefault := fmt.Sprintf(twoLegsByDefault, "web")
 	const https = "port 443 usually carries TLS"
 	for _, c := range []struct{ text, want string }{
-		{base, byDefault},
-		{svcWith("protocol: ftp"), byDefault},
-		{svcWith("stateful: false"), byDefault},
 		{svcWith("legs: 2"), ""},
 		{svcWith("protocol: http"), ""},
 		{svcWith("stateful: true"), ""},

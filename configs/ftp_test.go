@@ -39,11 +39,11 @@ func TestFTPWarnings(t *testing.T) {
 	const cluster = "cluster: {voters: [g1], secret_file: /k}\n"
 	const second = `  - name: back
     addresses: [{address: 10.9.0.101/24, interface: eth0}]
-    services: [{name: more, ports: [21], servers: [{name: s3, address: 10.9.0.13}, {name: s2, address: 10.9.0.12}]}]
+    services: [{name: more, ports: [21], legs: 2, servers: [{name: s3, address: 10.9.0.13}, {name: s2, address: 10.9.0.12}]}]
 `
 	for text, want := range map[string]string{
 		atPorts("21", "source: client"):             "",
-		atPorts("21", "source: client", withTLS):    fmt.Sprintf(plainToClient+"\n"+stealableFTPS, "web", "web"),
+		atPorts("21", "source: client", withTLS):    fmt.Sprintf(plainToClient, "web"),
 		atPorts("990", withReencryptors):            "",
 		atPorts("2121, 21"):                         fmt.Sprintf(listsPassivePorts, "web", 21, "2121"),
 		atPorts("21", "proxy_protocol: v2"):         fmt.Sprintf(dataWithoutHeader, "web"),

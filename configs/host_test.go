@@ -19,11 +19,11 @@ var dualStackHost = HostChecks{
 }
 
 // atHost returns a file with one top-level service.
-func atHost(keys string) string { return "services: [{name: app, " + keys + "}]\n" }
+func atHost(keys string) string { return "services: [{name: app, " + answered(keys) + "}]\n" }
 
 func TestServicesAtTheHostsAddresses(t *testing.T) {
 	const all = "[10.9.0.1 10.8.0.1 fd09::1]"
-	otherVIP := "virtual_ips: [{name: front, addresses: [{address: 10.8.0.1, interface: lo}], services: [{name: web, ports: [7], " + two + "}]}]"
+	otherVIP := "virtual_ips: [{name: front, addresses: [{address: 10.8.0.1, interface: lo}], services: [{name: web, ports: [7], " + answered(two) + "}]}]"
 	for _, c := range []struct {
 		text, destinations string
 		isRouted           bool
@@ -66,8 +66,8 @@ func TestMistakesAtTheHostsAddresses(t *testing.T) {
 		{atHost("ports: [7], " + two), withoutNetwork, "services[0]: this host has no address"},
 		{atHost("ports: [7], "+two) + "node: {name: g1}\n" + clust, HostChecks{}, "move the services below it: virtual_ips: ["},
 		{atHost("ports: [7], "+two) + sub("front", "host"), HostChecks{}, "virtual_ips[0].name: host is the name for the top-level services"},
-		{atHost("ports: [7], " + two + "}, {name: b, ports: [7], " + two), HostChecks{}, "services[1].ports[0]: 7 overlaps 7"},
-		{atHost("ports: [7], " + two + "}, {name: b, ports: [7], listen: 10.9.0.1, " + two), dualStackHost, "services[1].ports[0]: 7 overlaps 7"},
+		{atHost("ports: [7], legs: 1, " + two + "}, {name: b, ports: [7], legs: 1, " + two), HostChecks{}, "services[1].ports[0]: 7 overlaps 7"},
+		{atHost("ports: [7], legs: 1, " + two + "}, {name: b, ports: [7], listen: 10.9.0.1, legs: 1, " + two), dualStackHost, "services[1].ports[0]: 7 overlaps 7"},
 		{sub("node: {name: g1}\n", clust), HostChecks{}, "node.name: is missing"},
 	} {
 		if _, err := Parse("f.yaml", []byte(c.text), c.host); err == nil || !strings.Contains(err.Error(), c.want) {

@@ -54,6 +54,12 @@ func TestMasks(t *testing.T) {
 		{"imap", "A1 OK Fetch completed (0.001 + 0.000« ¦ + 0.001 »secs).\r\n", true},
 		{"imap", "The lap took (0.00«1¦2» secs).\r\n", false},
 		{"imap", "A1 OK [APPENDUID 7 «1¦2»] Append completed (0.001 + 0.000 secs).\r\n", false},
+		{"telnet", "Password: \r\nLast login: Mon Jan  4 «9:00:01 on pts/9¦10:00:02 on pts/10»\r\n", true},
+		{"telnet", "Password: \r\n«Last login: Mon Jan  4 9:00:01 on pts/9\r\n¦»$ ", true},
+		{"telnet", "\r\nLinux 6.1.0 (twin) (pts/«9¦10»)\r\n", true},
+		{"telnet", "\r\nLinux 6.1.0 («s1¦s2») (pts/1)\r\n", false},
+		{"telnet", "Password: \r\nLast login: Mon\r\n«$¦#» ", false},
+		{"telnet", "mktemp\r\n«/tmp/a\r\n¦»$ ", false},
 		{"hl7", msh + "ACK^R01^ACK|«6359ABC¦6359XY»|P|2.4\rMSA|AA|1\r\x1c\r", true},
 		{"hl7", msh + "ACK^R01^ACK|1|P|2.4\rMSA|A«A¦E»|1\r\x1c\r", false},
 		{"hl7", msh + "ORU^R01|1|P|2.4\r\x1c\r", false},
@@ -86,7 +92,7 @@ func TestMisspeltGroupOfMask(t *testing.T) {
 virtual_ips:
   - name: front
     addresses: [{address: 10.9.0.100/24, interface: eth0}]
-    services: [{name: a, ports: [1], legs: 2, compare: {mask: ['`+mask+`']},
+    services: [{name: a, ports: [1], legs: 2, stateful: false, compare: {mask: ['`+mask+`']},
       servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]`), configs.HostChecks{})
 		if (err == nil) != isValid || err != nil && !strings.Contains(err.Error(), "(?P<masked>...)") {
 			t.Errorf("%s: got %v", mask, err)

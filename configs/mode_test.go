@@ -24,7 +24,7 @@ var modeExamples = [len(Modes)][]string{
 	ModeFTP:          {"legs: 1; protocol: ftp"},
 	ModeMirrorFTP:    {"legs: 2; protocol: ftp"},
 	ModeSSH:          {"legs: 1; ssh: {host_keys: [/key]}"},
-	ModeMirrorSSH:    {"legs: 2; ssh: {host_keys: [/key]}"},
+	ModeMirrorSSH:    {"legs: 2; ssh: {host_keys: [/key]}", "stateful: true; ssh: {host_keys: [/key]}", "boundary: turn; ssh: {host_keys: [/key]}"},
 }
 
 func TestModeOfService(t *testing.T) {
@@ -38,16 +38,18 @@ func TestModeOfService(t *testing.T) {
 
 func TestUnusedKeys(t *testing.T) {
 	for keys, want := range map[string]string{
-		"legs: 1; compare: {mask: [a]}":           "compare: has no effect in mode forward",
-		"legs: 1; lag: {hold: 1m}":                "lag.hold: has no effect in mode forward",
-		"protocol: http; lag: {hold: 2s}":         "lag.hold: has no effect in mode resume",
-		"protocol: http; lag: {hold: 0s}":         "lag.hold: has no effect in mode resume",
-		"protocol: smtp; legs: 1; boundary: turn": "boundary: has no effect in mode move",
-		"serialize_timeout: 1s":                   "serialize_timeout: has no effect in mode mirror",
-		"health: {watch: false}":                  "health.watch: has no effect in mode mirror",
-		"stateful: true; balance: source":         "balance: has no effect in mode stateful",
-		"stateful: true; allbackups: true":        "allbackups: has no effect in mode stateful",
-		"stateful: true; on_marked_up: none":      "on_marked_up: has no effect in mode stateful",
+		"legs: 1; compare: {mask: [a]}":                   "compare: has no effect in mode forward",
+		"legs: 1; lag: {hold: 1m}":                        "lag.hold: has no effect in mode forward",
+		"protocol: http; lag: {hold: 2s}":                 "lag.hold: has no effect in mode resume",
+		"protocol: http; lag: {hold: 0s}":                 "lag.hold: has no effect in mode resume",
+		"protocol: smtp; legs: 1; boundary: turn":         "boundary: has no effect in mode move",
+		"legs: 1; ssh: {host_keys: [/k]}; boundary: turn": "boundary: has no effect in mode ssh",
+		"ssh: {host_keys: [/k]}; boundary: http":          "boundary: http is not possible with ssh",
+		"serialize_timeout: 1s":                           "serialize_timeout: has no effect in mode mirror",
+		"health: {watch: false}":                          "health.watch: has no effect in mode mirror",
+		"stateful: true; balance: source":                 "balance: has no effect in mode stateful",
+		"stateful: true; allbackups: true":                "allbackups: has no effect in mode stateful",
+		"stateful: true; on_marked_up: none":              "on_marked_up: has no effect in mode stateful",
 	} {
 		_, err := Parse("f.yaml", []byte(svcWith(strings.Split(keys, "; ")...)), HostChecks{})
 		got := fmt.Sprint(err)

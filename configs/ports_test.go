@@ -73,7 +73,7 @@ func render(services []drawn) string {
 		for i, s := range services {
 			if s.vip == vip {
 				ports := strings.ReplaceAll(strings.Trim(fmt.Sprint(s.ports), "[]"), " ", ", ")
-				fmt.Fprintf(&lines, "      - {name: s%d, listen: %s, ports: [%s], %s}\n", i, s.listen, ports, two)
+				fmt.Fprintf(&lines, "      - {name: s%d, listen: %s, ports: [%s], %s}\n", i, s.listen, ports, answered(two))
 			}
 		}
 		if lines.Len() > 0 {

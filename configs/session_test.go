@@ -16,7 +16,7 @@ func TestSessionInForce(t *testing.T) {
 		"session: {replay: login, framing: redis}":     "login redis 65536 close",
 		"protocol: redis, session: {on_failure: move}": "login redis 65536 move",
 	} {
-		x := parse(t, base+"      - {name: b, listen: 10.8.0.1, ports: [80], "+keys+", "+two+"}\n").VirtualIPs[0].Services[1].Session
+		x := parse(t, base+"      - {name: b, listen: 10.8.0.1, ports: [80], "+answered(keys)+", "+two+"}\n").VirtualIPs[0].Services[1].Session
 		equal(t, keys, fmt.Sprintf("%s %s %d %s", x.Replay, x.Framing, x.Limit, x.OnFailure), want)
 	}
 }
@@ -40,7 +40,7 @@ func TestSessionErrors(t *testing.T) {
 		if !strings.Contains(keys, "ports") {
 			keys += ", ports: [7000]"
 		}
-		_, err := Parse("f.yaml", []byte(base+"      - {name: b, "+keys+", "+two+"}\n"), HostChecks{})
+		_, err := Parse("f.yaml", []byte(base+"      - {name: b, "+answered(keys)+", "+two+"}\n"), HostChecks{})
 		if err == nil || !strings.Contains(err.Error(), "services[1].session."+want) {
 			t.Errorf("%s: got %v, want %s", keys, err, want)
 		}

@@ -59,7 +59,7 @@ func TestWarningsOfSpread(t *testing.T) {
 		"source: client":           "does not spread, because with source",
 		"listen: 10.7.0.1":         "does not spread, because its listen",
 		"accept_proxy: [10.8.0.1]": "does not spread, because with accept_proxy",
-		"\n      - {name: data, ports: [81], stateful: true, " + two + "}": "web does not spread, because a stateful service",
+		"legs: 2\n        stateful: false\n      - {name: data, ports: [81], stateful: true, " + two + "}": "web does not spread, because a stateful service",
 	} {
 		got := strings.Join(parse(t, spreadWith(sixShards, key)).Warnings, "\n")
 		if !strings.Contains(got, want) || want == "" && got != "" {

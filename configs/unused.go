@@ -15,7 +15,7 @@ func unusedKeys(mode Mode) map[string]string {
 	const orTwoLegs = "; remove it, or set legs: 2, in which case both servers execute every write"
 
 	if mode != ModeStateful {
-		add(inMode+", because only a stateful service uses it; remove it", "serialize_timeout", "health.watch")
+		add(inMode+", because only mode stateful uses it; remove it", "serialize_timeout", "health.watch")
 	}
 	switch mode {
 	case ModeForward:
@@ -30,7 +30,10 @@ func unusedKeys(mode Mode) map[string]string {
 		add("with FTP, where all servers in use must always confirm a write; remove it", "lag.hold")
 		add("with FTP, where only the reply codes of writes are compared; remove it", "boundary", "compare")
 	case ModeSSH, ModeMirrorSSH:
-		add("with ssh, whose channels have their own comparison rules; remove it", "session", "lag.hold", "boundary", "compare")
+		add("with ssh, whose channels have their own comparison rules; remove it", "session", "lag.hold", "compare")
+	}
+	if mode == ModeSSH {
+		add(inMode+", where a connection has no backup"+orTwoLegs, "boundary")
 	}
 	return unused
 }

@@ -14,7 +14,7 @@ virtual_ips:
       - name: web
         ports: [80]
         legs: 2                        # both servers execute every request, including writes
-        acknowledge: [missed_requests] # a server that was away has missed only reads
+        stateful: false                # a server that was away has missed only reads
         servers: &both
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}
@@ -22,5 +22,5 @@ virtual_ips:
         ports: [8080]
         protocol: http                 # a server that returns joins the open connections
         legs: 2                        # both servers execute every write; these have only static files
-        acknowledge: [missed_requests]
+        stateful: false
         servers: *both

@@ -15,6 +15,7 @@ virtual_ips:
       - name: web
         ports: [80]
         legs: 2                 # both servers execute every request, including writes
+        stateful: false         # the servers keep no data that clients change
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

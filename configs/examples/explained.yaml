@@ -117,7 +117,8 @@ cluster:
 # Services at [the host's own addresses](reference/host.md#the-hosts-own-addresses), like `bind *` in HAProxy. Each item has the keys of
 # a service. A cluster cannot use this key, because these addresses cannot move to another gateway.
 # Default: none; a gateway needs this key or `virtual_ips`
-# Example: services: [{name: legacy, ports: [7000], legs: 2, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
+# Example: services: [{name: legacy, ports: [7000], legs: 2, stateful: false,
+#   servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
 services: []  # (none)
 
 # Addresses that the gateway adds to its host, with the services behind them. A virtual IP is like a `vrrp_instance` of keepalived:
@@ -208,8 +209,8 @@ virtual_ips:  # (none)
 
         # The application's protocol. It selects a profile, which is a set of defaults: the health check, the text that may differ
         # between servers (such as HTTP's `Date`), and how to move a connection to another server. `tcp` assumes nothing about the
-        # traffic. `auto` guesses the protocol from the port in order to compare responses, but takes no health check, `session`,
-        # `boundary` or `legs` from the profile. `sttcp check --effective` prints the resulting keys. With `auto`, port 21 means FTP,
+        # traffic. `auto` guesses the protocol from the port in order to compare responses, but takes no health check, `session`
+        # or `boundary` from the profile. `sttcp check --effective` prints the resulting keys. With `auto`, port 21 means FTP,
         # and so does port 990 with `tls`. FTP has its own rules, and refuses `stateful`, `serialize`, `session`, `lag.hold`,
         # `boundary` and `compare`.
         # Example: protocol: http
@@ -217,8 +218,11 @@ virtual_ips:  # (none)
 
         # After two servers have responded differently, the backup cannot take the connection over. This key says where the
         # comparison restarts, so that the backup is usable again. `http` means after the response to a safe HTTP/1 request, such
-        # as `GET`. `turn` means when the client next sends data. `none` means never. A stateless service with one leg refuses the key.
-        # Default: set by `protocol`; `none` for `auto`
+        # as `GET`. `turn` means when the client next sends data. `none` means never, and the backup then gets no more input.
+        # Use `turn` only if no request depends on an earlier response: otherwise the backup executes requests that refer to the
+        # primary's names and ids. With `ssh`, `turn` applies to terminals. A stateful service has no boundaries, and a stateless
+        # service with one leg refuses the key.
+        # Default: `http` with `protocol: http`; otherwise `none`
         # Example: boundary: turn
         boundary: http  # (none)
 
@@ -264,13 +268,16 @@ virtual_ips:  # (none)
         # shared database would get each write twice. With 1, a single server executes each request. A connection then ends with
         # its server, unless the gateway can move it (see `session.on_failure`). Either kind of connection can survive the loss of
         # a gateway.
-        # Default: `2`; `1` with `protocol: http`, unless the service is stateful; required with `ssh`
+        # Default: required, except with `stateful: true` (`2`) or `protocol: http` (`1`)
         # Example: legs: 1
-        legs: 2  # (default)
+        legs: 2  # (none)
 
         # Set this if each server keeps its own copy of the data, and the copies stay equal because both servers execute every
-        # write. A server that has missed a write becomes stale: it gets no traffic until its data has been restored. Leave the
-        # key false if the servers share a database, or replicate their data themselves, as databases must.
+        # write. A server that has missed a write becomes stale: it gets no traffic until its data has been restored. With
+        # `false`, a server that was away is used again at once. That suits servers that keep no data, share a database, or
+        # replicate their data themselves, as databases must. With `ssh`, `true` makes every command count as a write, and `false`
+        # only uploads.
+        # Default: required with `legs: 2`, except with FTP, which always has data; otherwise `false`
         # Example: stateful: true
         stateful: false  # (default)
 
@@ -282,7 +289,6 @@ virtual_ips:  # (none)
 
         # Silences notes of `sttcp check` and `sttcp status` that you have considered. It does not change how traffic is handled.
         # `shared_state` silences the notes that both servers execute every write, and that their data can diverge.
-        # `missed_requests` silences the notes and the log line that a server [misses requests](reference/two-legs.md#missed-requests).
         # `needs_two_legs` silences the note that WebSockets and event streams end with their server if the service has one leg.
         # `host_sshd` permits a top-level service to take the port of the host's own SSH server, which is otherwise an error.
         # Example: acknowledge: [shared_state]
@@ -651,7 +657,8 @@ virtual_ips:  # (none)
 
           # Admits old clients and servers, such as Windows 7 and Java 7, by adding weak cipher suites: CBC, 3DES, RC4, and the RSA
           # key exchange, which has no forward secrecy. The servers of `tls.servers` may then also use TLS 1.0. Current clients still
-          # get a strong cipher suite.
+          # get a strong cipher suite. With FTP, it also admits clients that cannot resume their TLS session on data connections,
+          # such as curl with TLS 1.2. Another user at such a client's address can then [hijack a transfer](FTP.md#ftps).
           # Example: tls: {cert: /etc/sttcp/www.pem, key: /etc/sttcp/www.key, legacy_algorithms: true, min_version: 1.0}
           legacy_algorithms: false  # (default)
 
@@ -696,10 +703,11 @@ virtual_ips:  # (none)
       - name: ssh
         ports: [22]
         legs: 2
+        stateful: false
         servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]
 
-        # Makes the gateway terminate SSH, and log in to the servers on the client's behalf. You must also write `legs`. Use 2 if
-        # each server has its own files; both servers then execute every command. Use 1 if the servers share their files, and for
+        # Makes the gateway terminate SSH, and log in to the servers on the client's behalf. Use two legs if
+        # each server has its own files; both servers then execute every command. Use one if the servers share their files, and for
         # git and rsync. A connection ends if the gateway's machine fails. See TERMINATION.md.
         # Example: legs: 1, ssh: {host_keys: [/etc/sttcp/ssh_host_ed25519_key]}
         ssh:

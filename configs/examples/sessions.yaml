@@ -24,6 +24,7 @@ virtual_ips:
         ports: [7000]
         protocol: request-reply
         legs: 2                        # both servers execute every request, including writes
+        stateful: false                # the servers keep no data that clients change
         servers: *both
         session:
           replay: login
@@ -37,5 +38,6 @@ virtual_ips:
         ports: [7001]
         protocol: tcp
         legs: 2                        # both servers execute every request, including writes
+        stateful: false                # the servers keep no data that clients change
         servers: *both
         session: {replay: nothing, framing: length, length: {size: 2}}

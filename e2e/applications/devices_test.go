@@ -38,14 +38,15 @@ var deviceRows = []row{
 		use:  "The client sends laboratory results over MLLP, and checks that each acknowledgement names its message.",
 		note: "both receivers get each message",
 		limits: "Both receivers get every message. If they write to one database, it must ignore a control id (MSH-10) that " +
-			"it already has; otherwise use `legs: 1`. A receiver does not get the messages that were sent while it was out, and " +
-			"[the status says so](reference/two-legs.md#missed-requests). The " +
+			"it already has; otherwise use `legs: 1`. A receiver that has missed a message gets no clients until you " +
+			"have copied its data. The " +
 			"gateway cannot add a restarted receiver to a connection that has used batches, MLLP release 2, or two " +
 			"acknowledgements for one message.",
 		config: "applications/hl7.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
+		shared: sharing{script: "shared.py hl7", keys: []string{serialize}, use: "The clients send results at the same time."},
 		script: "results.py",
-		start:  startPython("results_server.py"),
+		start:  startPython("results_server.py"), service: serviceStateful(restoreNothing),
 	},
 }
 

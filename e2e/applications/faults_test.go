@@ -141,6 +141,12 @@ func serviceStateful(restore func(t *trial, server, other *lab.Host, freeze func
 	}
 }
 
+// restoreNothing is the restore of serviceStateful for a server whose responses do not depend on its data.
+func restoreNothing(t *trial, server, _ *lab.Host, freeze func()) {
+	t.row.start(t, server)
+	freeze()
+}
+
 // restart kills a server's programs, and starts them again.
 func (t *trial) restart(server *lab.Host) {
 	t.Must(server.KillAll())

@@ -15,7 +15,7 @@ var loginRows = []row{
 		note: "both servers execute every command",
 		limits: "The login prompt and the shell prompt contain the host name, so both servers need the same host name. " +
 			"Both servers execute every command. After a command whose output differs between the servers, such as " +
-			"`hostname`, the connection cannot fail over until the next keystroke.",
+			"`hostname`, the session loses its backup, and ends with its server.",
 		config: "applications/telnet.yaml",
 		killed: survives, serviced: delaysDrain, gatewayLost: survives,
 		script: "shell.py",

@@ -16,11 +16,12 @@ var mailRows = []row{
 		note: "both servers accept each unencrypted mail",
 		limits: "While both servers are up, both queue an unencrypted mail. That suits servers that deliver to their own copies " +
 			"of the mailboxes. Relays would send it twice, so use `legs: 1` for them. The servers see the virtual IP as the " +
-			"sender: if they relay for this address, they are an open relay. With this file, a mail after `STARTTLS` reaches " +
-			"only one server, and cannot fail over; see [SMTP with STARTTLS](#smtp-with-starttls).",
+			"sender: if they relay for this address, they are an open relay. With this file, a client's `STARTTLS` makes " +
+			"the backup stale; see [SMTP with STARTTLS](#smtp-with-starttls).",
 		config: "applications/smtp.yaml",
 		killed: survives, serviced: survives, gatewayLost: survives,
-		script: "mails.py",
+		shared: sharing{script: "shared.py smtp", keys: []string{serialize}, use: "The clients send mails to one recipient."},
+		script: "mails.py", service: serviceStateful(restoreNothing),
 		start: func(t *trial, h *lab.Host) {
 			t.startScript(h, 25, `D=$PWD H=$0; cd "$TESTDATA/../../parity"; . testdata/sendmail.sh`)
 		},
@@ -31,7 +32,8 @@ var mailRows = []row{
 			"servers have the settings of Debian's package, and each has its own self-signed certificate.",
 		note: "the gateway needs a certificate",
 		limits: "Both servers queue a mail, as for SMTP. The gateway [terminates the connections](TERMINATION.md#starttls), " +
-			"so they end with it, even those that have not asked for TLS.",
+			"so they end with it, even those that have not asked for TLS. The service cannot be stateful, so a server that " +
+			"was away is used again, although it has missed mail.",
 		config:   "applications/smtp-starttls.yaml",
 		settings: "mynetworks = !10.9.0.100 10.9.0.0/24 127.0.0.0/8", settingsIn: "`main.cf`",
 		killed: survives, serviced: survives, gatewayLost: reconnect,

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -194,20 +193,9 @@ func (t *trial) write(path, text string) {
 // $SETTINGS are the row's settings, and $TESTDATA is the directory testdata.
 func (t *trial) startScript(h *lab.Host, port int, script string) {
 	t.Helper()
-	const machine = `hostname "$0"
-mount -t tmpfs tmpfs /run
-printf '%s\n' "127.0.0.1 localhost" "127.0.1.1 $0.example.org $0" >/run/hosts
-mount --bind /run/hosts /etc/hosts
-mount --bind /dev/null /etc/resolv.conf
-`
-	cmd := exec.Command("unshare", "--mount", "--uts", "sh", "-ec", machine+script, h.Name)
-	cmd.Dir = h.File("server")
-	t.Must(os.MkdirAll(cmd.Dir, 0o755))
 	testdata, err := filepath.Abs("testdata")
 	t.Must(err)
-	cmd.Env = append(cmd.Environ(), "SETTINGS="+t.row.settings, "TESTDATA="+testdata, "PYTHONDONTWRITEBYTECODE=1")
-	t.started(h.Start("server", cmd))
-	t.Must(h.WaitListen(t.Ctx, port))
+	t.started(rig.StartScript(t.Ctx, h, port, script, "SETTINGS="+t.row.settings, "TESTDATA="+testdata, "PYTHONDONTWRITEBYTECODE=1"))
 }
 
 // nameOf returns the name of a host's server in the row's configuration.

@@ -149,9 +149,6 @@ func (w *world) newClient(ctx context.Context, t target, to netip.AddrPort) (c *
 var pastInStatus = regexp.MustCompile(`\.(pid|started|since|term|data_plane|connections|two_legs|half_open|accepted|bytes_in|bytes_out|ended|` +
 	`turns|responses\.\w+|joins\.\w+|clients|primaries|wait_seconds|servers\[\d+\]\.legs)$`)
 
-// isAboutPast reports whether a finding dates something that has happened, and does not describe the present.
-func isAboutPast(f status.Finding) bool { return f.Kind == status.MissedRequests }
-
 // missingHost matches both errors of a connection to a host that does not exist. Which one comes first depends on the timer of ARP.
 var missingHost = regexp.MustCompile(`i/o timeout|connect: no route to host`)
 
@@ -160,7 +157,6 @@ func (p *stateSnapshot) addStatus(ctx context.Context, g *rig.Gateway) error {
 	if err != nil {
 		return err
 	}
-	st.Findings = slices.DeleteFunc(st.Findings, isAboutPast)
 	text, err := json.Marshal(st)
 	if err != nil {
 		return err

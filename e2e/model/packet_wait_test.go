@@ -100,12 +100,48 @@ func TestResetIsNotTheSameEndAsFIN(t *testing.T) {
 			d.answer(leg1, tc.response+uint32(sentFINs), tc.response+uint32(sentFINs), flags)
 		}
 		d.answer(leg0, tc.response, tc.response, flagFIN)
-		if !d.clientGets(flagFIN) {
-			t.Errorf("%s: the client gets no FIN", name)
+		if d.clientGets(flagFIN) == tc.mayHaveMissed {
+			t.Errorf("%s: the client gets a FIN: %v", name, tc.mayHaveMissed)
 		}
-		if got := missingLegs(&d.conn) == 1<<leg1; got != tc.mayHaveMissed {
-			t.Errorf("%s: the backup may have missed the job: %v", name, got)
+		if !tc.mayHaveMissed {
+			continue
 		}
+		if d.step.effects.lost[leg1] != lostReset {
+			t.Errorf("%s: the daemon is not asked to check the backup", name)
+		}
+		d.command(commandPortOpen, leg1)
+		if d.clientGets(flagFIN) || !entryOf(&d.conn).Differs() {
+			t.Errorf("%s: a healthy backup keeps its right to take over", name)
+		}
+		d.step.policy.gated = 0
+		if d.command(commandRecheck, 0); !d.clientGets(flagFIN) {
+			t.Errorf("%s: the client gets no FIN when the backup has diverged", name)
+		}
+	}
+}
+
+// The primary's response has waited for lag.hold. See drop_outrun().
+func TestLateBackupLeavesDialogue(t *testing.T) {
+	for name, tc := range map[string]struct {
+		isDialogue bool
+		ofBackup   uint32
+		want       u8
+	}{
+		"no dialogue":        {ofBackup: 2},
+		"in time":            {isDialogue: true, ofBackup: 5},
+		"part of a response": {isDialogue: true, ofBackup: 2, want: lostDiffers},
+		"no response":        {isDialogue: true, want: lostLags},
+	} {
+		t.Run(name, func(t *testing.T) {
+			d := newPacketTest(t, false)
+			d.step.policy.is_dialogue, d.step.policy.hold_limit, d.conn.gate.status = flag(tc.isDialogue), defaultHold, u8(conn.GateClosed)
+			d.answer(leg1, 0, tc.ofBackup, 0)
+			d.answer(leg0, 0, 5, 0)
+			d.acknowledge(tc.ofBackup, openWindow)
+			d.wait(defaultHold)
+			d.answer(leg0, 0, 5, 0)
+			d.wantLost(leg1, tc.want)
+		})
 	}
 }
 

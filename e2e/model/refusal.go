@@ -73,17 +73,27 @@ func (w *world) checkFIN() {
 	}
 	primary, backup := w.servers[w.primary], w.servers[w.primary^1]
 	hasWholeRequest := func(v *server) bool { return v.has(1) == w.exchanges[0].request }
-	if hasWholeRequest(primary) && !hasWholeRequest(backup) && !backup.fin && w.keeper.mayReplace(backup.node) {
+	lacksRequest := hasWholeRequest(primary) && !hasWholeRequest(backup) && !backup.fin
+	if (lacksRequest || w.hasConfirmedUnreadJob()) && w.keeper.mayReplace(backup.node) {
 		w.violated("refusal: the client gets a FIN, although the backup has reset the connection without the request")
 	}
 }
 
-// checkRefusal checks that a refusal by both servers costs no server.
+// hasConfirmedUnreadJob reports whether the client has received the primary's FIN as the only response, while the backup's program has
+// left bytes unread. A primary that stores a job and a backup that fails to store it send the same packets.
+func (w *world) hasConfirmedUnreadJob() bool {
+	return w.refusal.isSilent && w.client.eof && !w.servers[w.primary^1].fin
+}
+
+// checkRefusal checks that a refusal by both servers makes no server stale, and that the backup may still take over unless the client
+// has seen a job confirmed.
 func (w *world) checkRefusal() {
 	if w.refusal == nil || w.refusal.isOnlyOfBackup {
 		return
 	}
-	if !w.keeper.mayReplace(leg0) || !w.keeper.mayReplace(leg1) {
+	backup := w.primary ^ 1
+	isBackupKept := w.keeper.mayReplace(backup) || w.hasConfirmedUnreadJob() && w.keeper.disk.Servers[w.keeper.index(backup)].Stale == nil
+	if !w.keeper.mayReplace(w.primary) || !isBackupKept {
 		w.violated("refusal: a server is blamed for input that both servers have refused")
 	}
 }

@@ -10,6 +10,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
+// withOneLeg is example with one leg for the service web.
+var withOneLeg = strings.Replace(example, "legs: 2", "legs: 1", 1)
+
 // A server that has moved waits for its first check only if that sends no client to a backup server that had none.
 func TestMoveSparesBackups(t *testing.T) {
 	const web = "servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]"
@@ -26,8 +29,8 @@ func TestMoveSparesBackups(t *testing.T) {
 		{"allbackups: true", "true", "true", true},
 	} {
 		named := "servers: [{name: a, address: a.example, backup: " + c.moved + "}, {name: b, address: 10.9.0.12, backup: " + c.other +
-			"}, {name: c, address: 10.9.0.13, weight: 0}]\n        legs: 1\n        " + c.keys
-		p, k := newFakeWith(t, strings.Replace(example, web, named, 1), t.TempDir())
+			"}, {name: c, address: 10.9.0.13, weight: 0}]\n        " + c.keys
+		p, k := newFakeWith(t, strings.Replace(withOneLeg, web, named, 1), t.TempDir())
 		if err := p.loop.call(func() error {
 			return p.addressUpdater.move(configs.ResolvedAddresses{"a.example": netip.MustParseAddr("10.9.0.11")})
 		}); err != nil {
@@ -41,8 +44,8 @@ func TestMoveSparesBackups(t *testing.T) {
 
 // on_marked_up also takes the legs from the address that a backup server has left, even after a reload.
 func TestMarkedUpReachesPrevAddress(t *testing.T) {
-	config := strings.Replace(example, "{name: s2, address: 10.9.0.12}]",
-		"{name: b, address: b.example, backup: true}]\n        legs: 1\n        on_marked_up: shutdown_backup_sessions", 1)
+	config := strings.Replace(withOneLeg, "{name: s2, address: 10.9.0.12}]",
+		"{name: b, address: b.example, backup: true}]\n        on_marked_up: shutdown_backup_sessions", 1)
 	dir := t.TempDir()
 	p, k := newFakeWith(t, config, dir)
 	setRegular := func(isUp bool) {

@@ -61,6 +61,7 @@ func (c *dataplaneConfig) describe(s *catalog.Service) datapath.Service {
 		Balance:          cfg.BalanceInForce(),
 		AllBackups:       cfg.AllBackups,
 		HoldLimit:        cfg.Lag.Hold,
+		IsDialogue:       cfg.IsDialogue(),
 		CopiesRequests:   observe.Rules(s).NeedsRequests(),
 		HasMasks:         len(s.Config.Compare.Mask) > 0,
 		HasSession:       s.Session != nil,

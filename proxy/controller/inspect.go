@@ -36,7 +36,6 @@ type periodicChecker struct {
 	drops     *status.DropMonitor
 	overflows *status.OverflowMonitor
 	waits     status.SlowServerMonitor
-	misses    status.MissedRequestMonitor
 }
 
 // counters returns the data plane's counters, together with the nftables counter.
@@ -89,9 +88,6 @@ func (in *periodicChecker) watchCounters() error {
 	in.drops.Update(counters.Dropped)
 	in.overflows.Update(counters)
 	in.waits.Update(counters.Waits)
-	for _, s := range in.services {
-		in.misses.Update(s.Service, counters.Waits, time.Now(), in.log)
-	}
 	return in.observer.RemoveEnded(counters.EndsLost)
 }
 

@@ -168,7 +168,7 @@ virtual_ips:
         ports: [80]
         servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]
         %[3]s
-`, l.dir, l.prefix, strings.Join(keys, "\n        "))
+`, l.dir, l.prefix, strings.Join(append(netlab.UsualKeys(strings.Join(keys, "\n")), keys...), "\n        "))
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}

@@ -94,9 +94,12 @@ func objectionOf(t *testing.T, p *Controller, command string) string {
 // newFakeWeb is newFake with further keys for the service web, which has port 80.
 func newFakeWeb(t *testing.T, keys ...string) (*Controller, *fakeKernel) {
 	t.Helper()
-	const ports = "ports: [80]"
-	lines := strings.Join(append([]string{ports}, keys...), "\n        ")
-	p, k := newFakeWith(t, strings.Replace(example, ports, lines, 1), t.TempDir())
+	const legs = "legs: 2"
+	lines := strings.Join(keys, "\n        ")
+	if !strings.Contains(lines, "legs:") && !strings.Contains(lines, "protocol: http") {
+		lines += "\n        " + legs
+	}
+	p, k := newFakeWith(t, strings.Replace(example, legs, lines, 1), t.TempDir())
 	t.Cleanup(func() { p.finish(t) })
 	return p, k
 }

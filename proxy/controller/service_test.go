@@ -30,7 +30,7 @@ func TestDirectService(t *testing.T) {
 	runDir := t.TempDir()
 	first, fake := newFake(t, runDir)
 	first.finish(t)
-	withTermination := strings.Replace(example, `rejoin: auto`, "ssh: {host_keys: [/key]}\n        legs: 2", 1)
+	withTermination := strings.Replace(example, `rejoin: auto`, "ssh: {host_keys: [/key]}", 1)
 	second := start(t, withTermination, runDir, fake)
 	second.finish(t)
 	id := second.services[1].DirectID

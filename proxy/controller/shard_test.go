@@ -21,7 +21,7 @@ virtual_ips:
     spread: true
     prefer: [g1, g2]
     source_addresses: [10.6.1.0/31]
-    services: [{name: web, ports: [7000], servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
+    services: [{name: web, ports: [7000], legs: 2, stateful: false, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
 `
 
 // shardKernel is a fakeKernel that passes packets on, and records each state that a server gets.

@@ -2,7 +2,7 @@
 # Put your sttcp.yaml, the cluster's secret and an inventory beside a copy of this file:
 #
 #   (umask 077; head -c 32 /dev/urandom | base64 >cluster.key)    # once; `ansible-vault encrypt cluster.key` protects it
-#   ansible-playbook -i inventory.ini cluster.yaml -e sttcp_package=sttcp_0.4.0-1_amd64.deb
+#   ansible-playbook -i inventory.ini cluster.yaml -e sttcp_package=sttcp_0.5.0-1_amd64.deb
 #
 # sttcp.yaml must have `cluster.secret_file: /etc/sttcp/cluster.key`. If it names certificates or keys, put them into the folder
 # `certificates` beside the playbook. Each gateway gets them in /etc/sttcp/certificates; run the playbook again after a renewal.

@@ -8,6 +8,7 @@ virtual_ips:
         ports: [25]
         protocol: smtp
         legs: 2                 # both servers execute every request, including writes
+        stateful: false         # true is not possible with starttls, so a server that was away has missed mail
         tls:
           cert: /etc/sttcp/mail.pem
           key: /etc/sttcp/mail.key

@@ -1,4 +1,5 @@
-# Two mail servers that both accept each unencrypted mail. If they offer STARTTLS, use smtp-starttls.yaml.
+# Two mail servers that both accept each unencrypted mail. A cluster of gateways needs a witness for this service.
+# A client that uses STARTTLS makes the backup stale. So switch STARTTLS off on the servers, or use smtp-starttls.yaml.
 #
 # WARNING: the servers see every sender at the virtual IP. A server that relays mail for its own subnet thus becomes an
 # open relay for the whole Internet. Use one of these cures:
@@ -15,6 +16,7 @@ virtual_ips:
         ports: [25]
         protocol: smtp          # ignores differences in host names and queue ids; a restarted server rejoins between two mails
         legs: 2                 # both servers execute every request, including writes
+        stateful: true          # a server that has missed a mail gets no client until you have copied the mailboxes
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

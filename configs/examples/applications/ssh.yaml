@@ -7,7 +7,8 @@ virtual_ips:
     services:
       - name: login
         ports: [22]
-        legs: 2 # for servers with separate files; use 1 for shared files (NFS), and for git and rsync
+        legs: 2         # for servers with separate files; use 1 for shared files (NFS), and for git and rsync
+        stateful: false # only uploads are tracked; true if commands change files too
         ssh:
           host_keys: [/etc/sttcp/ssh_host_ed25519_key] # copies of all the servers' keys, so that clients see no change
           login_key: /etc/sttcp/login_key              # ssh-keygen -t ed25519 -N '' -f /etc/sttcp/login_key

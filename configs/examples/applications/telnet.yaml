@@ -8,6 +8,7 @@ virtual_ips:
         ports: [23]
         protocol: telnet
         legs: 2                 # both servers execute every request, including writes
+        stateful: false         # true if users change files that each server keeps
         servers:
           - {name: s1, address: 10.9.0.11}
           - {name: s2, address: 10.9.0.12}

@@ -6,6 +6,8 @@ The script's argument names a work. A work is a generator function that yields a
 import imaplib
 import itertools
 import re
+import smtplib
+import socket
 from concurrent.futures import ThreadPoolExecutor
 
 from trial import ARGUMENTS, HOST, PORT, expect, run
@@ -50,6 +52,24 @@ def imap_appends(n):
         yield int(re.match(rb"\[APPENDUID \d+ (\d+)", text)[1])
 
 
+def smtp_mails(n):
+    smtp = smtplib.SMTP(HOST, local_hostname="client.example.org")
+    while True:
+        yield expect(smtp.sendmail(f"client{n}@example.org", "ben@example.net", "Subject: test\r\n\r\nHello\r\n"), {})
+
+
+def hl7_results(n):
+    receiver = socket.create_connection((HOST, PORT))
+    for i in itertools.count(1):
+        receiver.sendall(b"\x0bMSH|^~\\&|LAB|WARD|HIS|MAIN|20260101120000||ORU^R01|%d.%d|P|2.4\r\x1c\r" % (n, i))
+        acknowledgement = b""
+        while not acknowledgement.endswith(b"\x1c\r"):
+            if not (part := receiver.recv(999)):
+                raise EOFError(f"the acknowledgement ends after {acknowledgement}")
+            acknowledgement += part
+        yield expect(b"\rMSA|AA|%d.%d\r" % (n, i) in acknowledgement, True)
+
+
 def modbus_registers(n):
     from pymodbus.client import ModbusTcpClient
 
@@ -87,6 +107,8 @@ def mqtt_topic():
 WORKS = {
     "imap-flags": steps(imap_flags),
     "imap-appends": counting(imap_appends, first=4),
+    "smtp": steps(smtp_mails),
+    "hl7": steps(hl7_results),
     "modbus": steps(modbus_registers),
     "mqtt": mqtt_topic(),
 }

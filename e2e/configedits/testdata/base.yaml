@@ -8,10 +8,14 @@ virtual_ips:
     services:
       - name: edited
         ports: [7]
+        legs: 2
+        stateful: false
         health: {interval: 1s, timeout: 2s}
         servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]
       - name: neighbour
         ports: [1001]
+        legs: 2
+        stateful: false
         health: {interval: 1s, timeout: 2s}
         servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]
   - name: apart
@@ -19,5 +23,7 @@ virtual_ips:
     services:
       - name: bystander
         ports: [1002]
+        legs: 2
+        stateful: false
         health: {interval: 1s, timeout: 2s}
         servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}, {name: drained, address: 10.9.0.13}]

@@ -25,7 +25,7 @@ node.run_dir: {values: [$own-run2, null]}
 node.state_dir: {values: [$own-state2, null]}
 node.bpf_dir: {values: [$own-bpf2, null]}
 node.max_connections: {values: [4096, null]}
-node.session_memory: {values: [65536, 1048576], with: &http {service.protocol: http}}
+node.session_memory: {values: [65536, 1048576], with: &http {service.protocol: http, service.legs: null}}
 node.worker.user: {values: [daemon, nobody], with: &tls {service.tls: {cert: $files/a.pem, key: $files/a.key}}}
 node.worker.max_connections: {values: [100, 200], with: *tls}
 node.worker.max_handshakes: {values: [50, 100], with: *tls}
@@ -44,7 +44,7 @@ cluster.timing: {values: [wan, {heartbeat: 300ms, lease: 1500ms}]}
 services:
   only: gateway
   values:
-    - [&atHost {name: at-host, ports: [9], health: {interval: 1s, timeout: 2s}, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
+    - [&atHost {name: at-host, ports: [9], health: {interval: 1s, timeout: 2s}, legs: 2, stateful: false, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
     - [{<<: *atHost, listen: $address}]
 
 virtual_ips:
@@ -55,16 +55,16 @@ virtual_ips:
         name: front
         addresses: [&first {address: 10.9.0.100/24, interface: eth0}]
         services:
-          - &edited {name: edited, ports: [7], health: &patient {interval: 1s, timeout: 2s}, servers: [&s1 {name: s1, address: 10.9.0.11}, &s2 {name: s2, address: 10.9.0.12}]}
-          - &neighbour {name: neighbour, ports: [1001], health: *patient, servers: [*s1, *s2]}
+          - &edited {name: edited, ports: [7], health: &patient {interval: 1s, timeout: 2s}, legs: 2, stateful: false, servers: [&s1 {name: s1, address: 10.9.0.11}, &s2 {name: s2, address: 10.9.0.12}]}
+          - &neighbour {name: neighbour, ports: [1001], health: *patient, legs: 2, stateful: false, servers: [*s1, *s2]}
       - &apart
         name: apart
         addresses: [{address: 10.9.0.101/24, interface: eth0}]
-        services: [&bystander {name: bystander, ports: [1002], health: *patient, servers: [*s1, *s2, {name: drained, address: 10.9.0.13}]}]
+        services: [&bystander {name: bystander, ports: [1002], health: *patient, legs: 2, stateful: false, servers: [*s1, *s2, {name: drained, address: 10.9.0.13}]}]
       - &added
         name: added
         addresses: [&second {address: 10.9.0.102/24, interface: eth0}]
-        services: [&more {name: more, ports: [8], health: *patient, servers: [*s2, &s3 {name: s3, address: 10.9.0.13}]}]
+        services: [&more {name: more, ports: [8], health: *patient, legs: 2, stateful: false, servers: [*s2, &s3 {name: s3, address: 10.9.0.13}]}]
     - [*added, *apart, *front]
 virtual_ips, a service moves:
   ends: [edited]
@@ -97,7 +97,10 @@ service.servers: {values: [[*s1, *s2, *s3], [*s3, *s2, *s1], [*s3, *s2]]}
 service.servers, with one leg: {values: [[*s1, *s2, *s3], [*s3]], with: *http}
 service.servers, stateful: {values: [[*s2, *s1], [*s1, *s3]], with: {service.stateful: true, cluster.voters: [g1, g2, w1]}}
 service.legs: {values: [1, 2]}
+service.legs, with HTTP: {values: [null], with: {service.protocol: http}}
 service.stateful: {values: [true, false], with: {cluster.voters: [g1, g2, w1]}}
+service.stateful, with one leg: {values: [null], with: {service.legs: 1}}
+service.stateful, with SSH: {values: [true], with: *ssh}
 service.serialize: {values: [true, false], with: &stateful {service.stateful: true, cluster.voters: [g1, g2, w1]}}
 service.serialize_timeout: {values: [10ms, 2s], with: {<<: *stateful, service.serialize: true}}
 service.acknowledge: {values: [[shared_state], [needs_two_legs, shared_state]]}

@@ -59,7 +59,7 @@ func (c Config) timing() string {
 
 // keys returns the further keys of a service.
 func (s Service) keys() []string {
-	return append(strings.Split(s.Extra, "\n"), PatientKeys(s.Extra)...)
+	return slices.Concat(strings.Split(s.Extra, "\n"), lab.UsualKeys(s.Extra), PatientKeys(s.Extra))
 }
 
 // PatientKeys returns the keys that STTCP_TIMERS=patient adds to a service with this text.

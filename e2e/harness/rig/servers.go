@@ -50,6 +50,24 @@ func start(ctx context.Context, h *lab.Host, port int, name string, cmd *exec.Cm
 	return p, nil
 }
 
+// StartScript runs a shell script that starts a server, in the host's directory "server". The script has the host's name, also
+// in $0, an empty /run, no name server, and the further variables in env.
+func StartScript(ctx context.Context, h *lab.Host, port int, script string, env ...string) (*lab.Process, error) {
+	const machine = `hostname "$0"
+mount -t tmpfs tmpfs /run
+printf '%s\n' "127.0.0.1 localhost" "127.0.1.1 $0.example.org $0" >/run/hosts
+mount --bind /run/hosts /etc/hosts
+mount --bind /dev/null /etc/resolv.conf
+`
+	cmd := exec.Command("unshare", "--mount", "--uts", "sh", "-ec", machine+script, h.Name)
+	cmd.Dir = h.File("server")
+	cmd.Env = append(cmd.Environ(), env...)
+	if err := os.MkdirAll(cmd.Dir, 0o755); err != nil {
+		return nil, err
+	}
+	return start(ctx, h, port, "server", cmd)
+}
+
 // StartTestServer starts a server of package testsrv, with the name of its host.
 func StartTestServer(ctx context.Context, h *lab.Host, ports ...int) (*lab.Process, error) {
 	cmd := exec.Command("/proc/self/exe")

@@ -11,57 +11,12 @@ import (
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
-	"sttcp/proxy/operator/status"
 )
 
 // echoAt returns a service at a port, whose servers are the test servers.
 func echoAt(name string, port int, keys string) rig.Service {
 	servers := []string{fmt.Sprint("s1:", world.EchoPort), fmt.Sprint("s2:", world.EchoPort)}
 	return rig.Service{Name: name, Ports: fmt.Sprint(port), Servers: servers, Extra: keys}
-}
-
-// TestServerThatMissesRequestsIsNamed drains a server of four services. Only one of them has a request meanwhile, and must hear of that.
-func TestServerThatMissesRequestsIsNamed(t *testing.T) {
-	t.Parallel()
-	w := world.New(t, lab.Options{})
-	w.Serve(world.TestServer(world.EchoPort))
-	w.MustStart(rig.Config{Services: []rig.Service{
-		echoAt("idle", 81, "legs: 2"), echoAt("acknowledged", 82, "legs: 2\nacknowledge: [missed_requests]"),
-		echoAt("single", 83, "legs: 1"), echoAt("busy", 84, "legs: 2"),
-	}})
-	w.WantOutput(w.Command("check", true), "note: services idle, busy:", "misses requests", "stateful: true")
-	idle, acknowledged, busy := w.Dial(lab.VIP4, 81), w.Dial(lab.VIP4, 82), w.Dial(lab.VIP4, 84)
-	for _, c := range []*rig.Conn{idle, acknowledged, busy} {
-		w.Echoes(c)
-	}
-	w.Operate("server", "drain", "s2")
-	for _, c := range []*rig.Conn{acknowledged, w.Dial(lab.VIP4, 83), busy} {
-		w.Echoes(c)
-	}
-	w.Operate("server", "ready", "s2")
-
-	w.WaitFinding(status.MissedRequests, "service busy: server s2 has missed requests since")
-	w.Must(w.Logged("level=WARN", "a server misses requests", "service=busy", "server=s2", "stateful: true"))
-	st, err := w.Gateway.Admin.Status(w.Ctx)
-	w.Must(err)
-	if all := slices.DeleteFunc(st.Findings, func(f status.Finding) bool { return f.Kind != status.MissedRequests }); len(all) != 1 {
-		t.Errorf("the findings are %v", all)
-	}
-	w.CloseAndCheckLine(busy, "lost=s2:drained")
-}
-
-// TestLastRequestIsMissed has a client that sends nothing after the request which its backup has not got.
-func TestLastRequestIsMissed(t *testing.T) {
-	t.Parallel()
-	w := world.New(t, lab.Options{})
-	w.Serve(world.TestServer(world.EchoPort))
-	w.MustStart(rig.Config{Services: []rig.Service{echoAt("app", 81, "legs: 2")}})
-	c := w.Dial(lab.VIP4, 81)
-	w.Echoes(c)
-	backup := rig.OtherServer(w.PrimaryHost().Name)
-	w.Cause(rig.CutOff, w.Lab.Host(backup))
-	w.Echoes(c)
-	w.WaitFinding(status.MissedRequests, "server "+backup+" has missed requests")
 }
 
 // TestDrainOfSharedMachine drains a server whose machine has another service's server too.

@@ -11,6 +11,7 @@ import (
 	"os"
 	"syscall"
 	"testing"
+	"time"
 
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
@@ -105,7 +106,7 @@ func TestBackupThatResetsAloneIsStale(t *testing.T) {
 }
 
 // TestBackupThatDiscardsAJob lets the backup close with a job that its kernel has acknowledged, while the primary confirms that job by
-// its FIN. Healthy servers can end so by chance, so the backup stays in use, but the status must not promise that it has the job.
+// its FIN. The backup must have lost its right to take over by then. Healthy servers can end so by chance, so that needs no copy.
 func TestBackupThatDiscardsAJob(t *testing.T) {
 	t.Parallel()
 	isSent := make(chan struct{})
@@ -125,12 +126,13 @@ func TestBackupThatDiscardsAJob(t *testing.T) {
 	if rest, err := io.ReadAll(c); err != nil || len(rest) > 0 {
 		t.Fatalf("the client gets %q and %v, want only the FIN", rest, err)
 	}
-	w.Until("a doubt", func() error {
-		if s := w.Service("svc"); !s.Unverified || !world.HasAll(s.Unprotected, []string{partialWrite}) {
-			return fmt.Errorf("the status says %q", s.Unprotected)
-		}
-		return nil
-	})
+	if s := w.Service("svc"); !world.HasAll(s.Unprotected, []string{"s2 is diverged", "may not have read"}) {
+		t.Errorf("the job is confirmed, and the status says %q", s.Unprotected)
+	}
+	w.Must(c.Close())
+	time.Sleep(3 * time.Second) // the daemon also judges each connection once more after its end
+	w.WaitStates("s1 up, s2 diverged")
+	w.Operate("server", "ready", "s2", "--yes")
 	w.WaitStates("s1 up, s2 up")
 }
 

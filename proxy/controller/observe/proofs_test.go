@@ -45,7 +45,7 @@ node: {name: g1}
 virtual_ips:
   - name: front
     addresses: [{address: 10.9.0.100/24, interface: eth0}]
-    services: [{name: web, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}], ports: [80]}]
+    services: [{name: web, legs: 2, stateful: false, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}], ports: [80]}]
 `), configs.HostChecks{})
 	if err != nil {
 		t.Fatal(err)

@@ -32,7 +32,6 @@ type GateWaitCounters struct {
 	Responses     uint64        // responses that this server and another server have both begun
 	Behind, Ahead uint64        // how often this server was much later than the other server, and much earlier
 	Time          time.Duration // sum of all waits for this server
-	Alone         uint64        // client segments that only this server received
 }
 
 // Traffic contains the counters of a service.
@@ -129,7 +128,6 @@ func (r *CounterReader) countWaits(sum *Counters, service Service) error {
 			w.Responses += c.Responses
 			w.Behind += c.Behind
 			w.Ahead += c.Ahead
-			w.Alone += c.Alone
 			w.Time += time.Duration(c.Millis) * time.Millisecond
 		}
 		sum.Waits[server.ID] = w

@@ -87,8 +87,6 @@ var (
 	UnprotectedConnections = defineKind("unprotected_connections", SeverityNotice, Summed, InProtection)
 	// Both servers execute HTTP requests that are not safe.
 	DuplicateWrites = defineKind("duplicate_writes", SeverityNotice, Summed)
-	// The service is not stateful, and a server has missed requests.
-	MissedRequests = defineKind("missed_requests", SeverityNotice, Relayed)
 	// The service has one leg, but carries WebSockets or event streams, which cannot resume.
 	StreamsWithOneLeg = defineKind("needs_two_legs", SeverityNotice, Summed)
 	// A resume failed recently, because the servers respond differently.

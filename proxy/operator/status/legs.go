@@ -18,7 +18,8 @@ func duplicateWrites(s *state.Service, n connCounts, writes uint64) (f Finding, 
 	if writes == 0 || hasEnded || s.Config.AcceptsDuplicateWrites() {
 		return Finding{}, false
 	}
-	remedy := fmt.Sprintf("set protocol: http and legs: 1; if each server has data of its own, add acknowledge: [%s]", configs.NoteSharedState)
+	remedy := fmt.Sprintf("set protocol: http and legs: 1; if each server has data of its own, so that both servers execute every write on purpose, "+
+		"set stateful: true; if these requests change nothing, add acknowledge: [%s]", configs.NoteSharedState)
 	if s.Config.Legs == 1 {
 		remedy = fmt.Sprintf("end the %d connections that still have two legs (see sttcp connections); new connections have one leg", n.TwoLegs)
 	}

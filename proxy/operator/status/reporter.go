@@ -46,7 +46,6 @@ type ReporterInputs struct {
 	Ends       *ConnectionLog
 	Drops      *DropMonitor
 	Waits      *SlowServerMonitor
-	Misses     *MissedRequestMonitor
 	Shortages  *clientnet.Shortages
 	Log        *slog.Logger
 }
@@ -204,7 +203,6 @@ func (r *Reporter) Findings() []Finding {
 		n := counted[s.ID]
 		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites, countJoins(r.reporterInputs.Joins, s.ID))...)
 		out = append(out, r.reporterInputs.Waits.findings(s.Service)...)
-		out = append(out, r.reporterInputs.Misses.findings(s.Service)...)
 		if finding, ok := differingOptions(s); ok {
 			out = append(out, finding)
 		}

@@ -39,6 +39,7 @@ virtual_ips:
     services:
       - name: web
         ports: [80]
+        legs: 1
         servers: [{name: s1, address: 127.0.0.1, port: %d}, {name: s2, address: 127.0.0.1, port: %d}]
         health: {http: {path: %s}}
 `, ports[0], ports[1], path), configs.HostChecks{})

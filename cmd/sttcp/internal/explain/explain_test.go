@@ -269,3 +269,13 @@ func TestFullTrialIsUnsure(t *testing.T) {
 		t.Errorf("with a further difference:\n%s", report)
 	}
 }
+
+func TestSuggestedStateful(t *testing.T) {
+	for protocol, want := range map[configs.Protocol]string{"smtp": "true", "hl7": "true", "redis": "true", "telnet": "false"} {
+		service := unknownService
+		service.Protocol = protocol
+		if report, _ := NewTrial(service).Report(false); !strings.Contains(report, "stateful: "+want+" #") {
+			t.Errorf("protocol %s does not get stateful: %s in\n%s", protocol, want, report)
+		}
+	}
+}

@@ -66,6 +66,7 @@ type Trial struct {
 	longestLag, longestIdle  time.Duration
 	slowestResponse          time.Duration // from a request to the first byte of the primary
 	hasClock                 bool          // see doubtClock
+	hasHTTPWrite             bool          // a client sent a request such as POST
 	hasUnasked               bool          // a server sent a message while all clients were silent
 }
 

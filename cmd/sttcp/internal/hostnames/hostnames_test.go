@@ -20,7 +20,7 @@ virtual_ips:
   - name: front
     addresses: [{address: 10.9.0.100, interface: eth0}]
     services:
-      - {name: web, ports: [80], servers: [{name: s1, address: A}, {name: s2, address: b}, {name: s3, address: 10.9.0.3}]}
+      - {name: web, ports: [80], legs: 2, stateful: false, servers: [{name: s1, address: A}, {name: s2, address: b}, {name: s3, address: 10.9.0.3}]}
       - {name: admin, ports: [81], legs: 1, servers: [{name: s4, address: c}]}
 `), configs.HostChecks{})
 	if err != nil {
@@ -77,7 +77,7 @@ virtual_ips:
   - name: front
     addresses: [{address: 10.9.0.100, interface: eth0}, {address: "fd09::100", interface: eth0}]
     services:
-      - {name: web, ports: [80], servers: [{name: r1, address: a}, {name: r2, address: a}]}
+      - {name: web, ports: [80], legs: 2, stateful: false, servers: [{name: r1, address: a}, {name: r2, address: a}]}
 `), configs.HostChecks{})
 	if err != nil {
 		t.Fatal(err)

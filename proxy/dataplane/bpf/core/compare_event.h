@@ -39,13 +39,14 @@ struct compare_event {
 	__u8 is_turn; /* the segment carries new client data */
 	__u8 joins;   /* changes with each new leg */
 	__u8 is_uncompared;
-	__u8 is_resumed;      /* the newest leg began within an exchange */
-	__u8 is_after_same;   /* the step has accepted or refused a COMMAND_SAME */
-	__u8 seems_abandoned; /* the data plane awaits COMMAND_ABANDONED or COMMAND_DIVERGED */
-	__u8 is_abandoned;    /* see struct proof */
-	__u8 begins_exchange; /* the segment is the first one of a request, and no earlier response is known to be incomplete */
-	__u8 lacks_bytes;     /* a server has sent bytes beyond its contiguous end: a segment was lost, or the store had no room */
-	__u8 padding[5];
+	__u8 is_resumed;         /* the newest leg began within an exchange */
+	__u8 is_after_same;      /* the step has accepted or refused a COMMAND_SAME */
+	__u8 seems_abandoned;    /* the data plane awaits COMMAND_ABANDONED or COMMAND_DIVERGED */
+	__u8 is_abandoned;       /* see struct proof */
+	__u8 begins_exchange;    /* the segment is the first one of a request, and no earlier response is known to be incomplete */
+	__u8 lacks_bytes;        /* a server has sent bytes beyond its contiguous end: a segment was lost, or the store had no room */
+	__u8 may_have_discarded; /* see may_have_discarded() */
+	__u8 padding[4];
 };
 
 /* payload_end returns the number after the payload, including any remainder that the gate cut off and stored. */
@@ -195,6 +196,7 @@ INLINE void describe_step(const struct conn *c, const struct step *s, struct com
 	comparison->requested = data_requested(c);
 	comparison->turn = c->client.turn;
 	comparison->seems_abandoned = seems_abandoned(c, s);
+	comparison->may_have_discarded = may_have_discarded(c);
 	comparison->is_abandoned = c->proof.is_abandoned;
 	comparison->begins_exchange = begins_exchange(c, s);
 }

@@ -652,24 +652,4 @@ INLINE __u32 lacking_legs(const struct conn *c)
 	return seq_after(a_has, b_has) ? 1 << LEG1 : 1 << LEG0;
 }
 
-/* may_have_discarded reports whether a server ended with a RST and no FIN, while the other server's FIN was the only response to
- * the client's last bytes. A program that closes with unread input sends a RST, even though its kernel may have acknowledged that
- * input. */
-INLINE bool may_have_discarded(const struct conn *c, const struct leg *leg)
-{
-	bool lacks_fin = leg->fin != leg->snd_nxt; /* see record_reset() */
-
-	return has_reset(leg) && lacks_fin && c->sent.closed && c->client.unanswered;
-}
-
-/* missing_legs returns a bit mask of the legs whose programs may have missed data of a connection that has ended. */
-INLINE __u32 missing_legs(const struct conn *c)
-{
-	const struct leg *a = &c->leg[LEG0], *b = &c->leg[LEG1];
-
-	if (!was_in_sync(a) || !was_in_sync(b))
-		return 0;
-	return lacking_legs(c) | may_have_discarded(c, a) << LEG0 | may_have_discarded(c, b) << LEG1;
-}
-
 #endif

@@ -155,10 +155,12 @@ INLINE __u32 primary_window_end(const struct conn *c, const struct step *s)
 /* ---- opening and closing ---- */
 
 /* begin_gate sets the gate when the client's stream begins, or continues with a new leg. `is_caught_up` means that both servers
- * continue at the client's next byte. A backup that is known to be late would only stall the client. */
+ * continue at the client's next byte. A backup that is known to be late would only stall the client, but in a dialogue it
+ * would lose its leg at an open gate, and could never show that it has recovered. */
 INLINE void begin_gate(struct conn *c, const struct step *s, bool is_caught_up)
 {
-	bool is_worth_waiting = s->policy.stateful || (s->policy.hold_limit && !has_bit(s->policy.late, !c->primary));
+	bool must_wait = s->policy.stateful || s->policy.is_dialogue;
+	bool is_worth_waiting = must_wait || (s->policy.hold_limit && !has_bit(s->policy.late, !c->primary));
 
 	c->gate.status = is_caught_up && has_two_legs(c) && is_worth_waiting ? GATE_CLOSED : GATE_OPEN;
 	c->gate.holds = 0;

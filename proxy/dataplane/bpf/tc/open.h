@@ -55,7 +55,7 @@ static __always_inline void delete_flow(struct workspace *w, const struct entry 
 static __always_inline void count_missed(const struct entry *e, struct globals *set)
 {
 	int known = e->stateful && e->takeover_epoch == set->takeover_epoch[service_shard_of(e)];
-	__u32 legs = known ? missing_legs(&e->conn) : 0;
+	__u32 legs = known ? lacking_legs(&e->conn) : 0;
 
 	for (int l = 0; l < LEGS; l++)
 		if (legs >> l & 1)

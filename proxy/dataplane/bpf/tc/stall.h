@@ -7,7 +7,6 @@
 #include "events.h"
 
 #define FIRST_TIMEOUT 300 /* ms within which a nearby endpoint first retransmits a lost segment */
-#define REFUSAL_SKEW 1000 /* maximum time between two servers rejecting the same input, in ms */
 
 /* client_lacks reports whether a server has sent data that the client has not received. */
 static __always_inline int client_lacks(const struct conn *c, const struct leg *leg)
@@ -137,46 +136,6 @@ static __always_inline void record_late_backup(const struct workspace *w, const 
 
 	if (has_bit(s->policy.late, l) && repeats_old_bytes && has_gate_opened(&e->conn))
 		count_lateness(e, l);
-}
-
-/* may_be_refused reports whether the previous backup has just ended the connection, although its server is up. Servers that
- * reject oversized input never do so at the same byte, so the primary is probably about to follow. */
-static __always_inline bool may_be_refused(const struct workspace *w, const struct entry *e)
-{
-	__u32 l = leg_index(e->conn.primary + 1);
-	bool has_ended = e->reported[l] == LOST_RESET || e->reported[l] == LOST_ENDED;
-
-	return has_ended && w->now - e->reported_at[l] < REFUSAL_SKEW && !has_bit(w->step.policy.not_up, l);
-}
-
-/* has_dropped_request reports whether this step has dropped a leg that is missing a request, or has not begun to respond in
- * time. */
-static __always_inline bool has_dropped_request(const struct step *s, const struct conn *c)
-{
-	const struct leg *prev = backup_leg(c);
-	__u8 why = s->effects.lost[leg_index(c->primary + 1)];
-	bool lacks_request = seq_after(data_requested(c), prev->rcv_nxt);
-
-	if (why == LOST_LAGS)
-		return lacks_request || !seq_after(data_sent(prev), c->client.turn);
-	return why == LOST_SILENT && lacks_request;
-}
-
-/* record_sole_server counts client data that only one server receives. A server that has closed executes nothing more. */
-static __always_inline void record_sole_server(const struct workspace *w, const struct entry *e)
-{
-	const struct conn *c = &e->conn;
-
-	if (has_two_legs(c) || !is_among(w->before.phase, OPEN_PHASES) || !is_conn_open(c) || e->termination == TERMINATION_DIRECT)
-		return;
-	bool has_new_request = seq_after(data_requested(c), w->before.requested) && !has_closed(primary_leg(c));
-
-	if (!has_new_request && !has_dropped_request(&w->step, c))
-		return;
-	struct waits *sole = waits_of(e, c->primary);
-
-	if (sole && !may_be_refused(w, e))
-		sole->alone++;
 }
 
 /* begin_resume_wait runs when another server has taken over the open HTTP requests. Only now is it known that the previous server

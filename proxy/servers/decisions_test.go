@@ -193,6 +193,19 @@ func TestRecallOfDoubts(t *testing.T) {
 	}
 }
 
+// Any SSH command may have changed the data, although no upload or miss was recorded.
+func TestServerAddedToStatefulSSHIsStale(t *testing.T) {
+	now := time.Unix(1e9, 0)
+	before, ssh := configs.Service{Name: "ssh", Legs: 2}, configs.Service{Name: "ssh", Legs: 2, KeepsData: true}
+	d := restore(newDecisions(groupOf(serverNames, before)), groupOf(serverNames, ssh), now)
+	if d.whyStale(0, 0) != nil || d.whyStale(0, 1) != nil {
+		t.Errorf("the new key has made a server stale: %+v", d)
+	}
+	if d = restore(d, groupOf([]string{"s1", "s3"}, ssh), now); d.whyStale(0, 0) != nil || d.whyStale(0, 1) == nil {
+		t.Errorf("only s3 must be stale: %+v", d)
+	}
+}
+
 // A standby gets a new Group with each version of the decisions. Its data plane may still have the freeze of the former one.
 func TestNewGroupEndsFreeze(t *testing.T) {
 	services := groupOf(serverNames, configs.Service{Name: "web"})

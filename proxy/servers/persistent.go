@@ -144,6 +144,9 @@ func (ps PersistentState) Restore(services catalog.Group, now time.Time) Decisio
 			}
 			d.inheritAdminState(svc, srv, prev)
 		}
+		if config := services[svc].Config; config.KeepsData && !config.Stateful {
+			d.Services[svc].HasUploads = true // any SSH command may change the files, so a server that is added later needs a copy
+		}
 	}
 	if d.Primary == None || d.Servers[d.Primary].Stale != nil {
 		d.replacePrimary()

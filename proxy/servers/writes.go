@@ -35,8 +35,13 @@ func (w *writeTracker) onFilesChanged(e FilesChanged) {
 	}
 }
 
-// onDrifted records the drift. The first reason is kept until an operator runs `ready --copied`.
+// onDrifted makes the server stale if the service keeps data. The last server in sync stays in use, and so does a server of any
+// other service. Then the drift is only recorded, and the first reason is kept until an operator runs `ready --copied`.
 func (w *writeTracker) onDrifted(e ReplicaDrifted) {
+	if w.catalog[e.Service].Config.KeepsData && !w.staleness.areOthersMarked(e.Server) {
+		w.recordMiss(e.Service, e.Server)
+		return
+	}
 	if w.hardState.program(e.Service, e.Server).Drift == nil {
 		w.hardState.updateServiceServer(e.Service, e.Server, func(p *ServiceServerDecisions) { p.Drift = newTimedReason(e.Reason, w.step.now) })
 	}

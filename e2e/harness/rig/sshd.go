@@ -146,6 +146,7 @@ LANG=C.UTF-8 exec /usr/sbin/sshd -De -f "$0.conf"`
 		}
 		lines += exemption
 	}
+	lines += login.GreetingLines
 	for suffix, text := range map[string]string{
 		".conf":   fmt.Sprintf(config, keys.Host.File, base+".extra", lines),
 		".extra":  extra + "\n",

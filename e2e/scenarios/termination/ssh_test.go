@@ -41,13 +41,16 @@ type sshWorld struct {
 	keys *rig.SSHKeys
 }
 
-func newSSHWorld(t *testing.T) *sshWorld {
+func newSSHWorld(t *testing.T) *sshWorld { return newSSHWorldWith(t, "") }
+
+// newSSHWorldWith gives the service further keys.
+func newSSHWorldWith(t *testing.T, keys string) *sshWorld {
 	w := &sshWorld{World: world.New(t, lab.Options{})}
 	var err error
 	w.keys, err = rig.NewSSHKeys(t.TempDir())
 	w.Must(err)
 	w.Serve(func(ctx context.Context, h *lab.Host) (*lab.Process, error) { return rig.StartSSHD(ctx, h, w.keys, "") })
-	w.MustStart(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: w.keys.Termination(2)}}})
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "ssh", Ports: "22", Extra: w.keys.Termination(2) + "\n" + keys}}})
 	return w
 }
 

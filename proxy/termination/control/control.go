@@ -59,6 +59,7 @@ type ServiceSetup struct {
 	IsPlain       bool // it has neither SSH nor TLS
 	IsFramed      bool
 	TLS           configs.TLSOptions
+	SSH           configs.SSHOptions
 	Keys          *keys.Files
 	LagLimit      time.Duration
 	KeepAlive     time.Duration

@@ -5,6 +5,7 @@ package sshproxy
 import (
 	"context"
 
+	"sttcp/configs"
 	"sttcp/proxy/termination"
 	"sttcp/proxy/termination/keys"
 	"sttcp/proxy/termination/sshproxy/login"
@@ -14,12 +15,13 @@ import (
 // Handler is the termination.Handler of a service with `ssh`.
 type Handler struct {
 	service termination.Service
+	options configs.SSHOptions
 	logins  *login.Acceptor
 }
 
 // New returns the handler of a service.
-func New(service termination.Service, keys *keys.SSH) *Handler {
-	return &Handler{service: service, logins: login.NewAcceptor(service, keys)}
+func New(service termination.Service, keys *keys.SSH, options configs.SSHOptions) *Handler {
+	return &Handler{service: service, options: options, logins: login.NewAcceptor(service, keys)}
 }
 
 // Serve implements termination.Handler.
@@ -28,5 +30,5 @@ func (h *Handler) Serve(ctx context.Context, client termination.Client) terminat
 	if failure != nil {
 		return *failure
 	}
-	return relay.Serve(ctx, h.service, client, peer, legs)
+	return relay.Serve(ctx, h.service, h.options, client, peer, legs)
 }

@@ -30,7 +30,7 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 		setup.Services = append(setup.Services, control.ServiceSetup{
 			Name: s.Name, Destinations: s.Destinations(vip), Ports: s.Ports, IsSSH: s.SSH != nil, IsFTP: s.IsFTP(), TLS: s.TLSOptions(), Keys: files,
 			Balancers: s.AcceptProxy, SendsAsClient: s.Source == configs.SourceClient,
-			IsPlain: s.Front() == configs.FrontTCP, IsFramed: s.IsFramed(),
+			IsPlain: s.Front() == configs.FrontTCP, IsFramed: s.IsFramed(), SSH: s.SSHOptions(),
 			LagLimit: s.Lag.Limit, KeepAlive: s.KeepAlive, IdleTimeout: s.IdleTimeout,
 		})
 	}

@@ -18,7 +18,7 @@ func Handlers(service termination.Service, setup control.ServiceSetup) (terminat
 		if err != nil {
 			return nil, err
 		}
-		return sshproxy.New(service, keys), nil
+		return sshproxy.New(service, keys, setup.SSH), nil
 	}
 	if setup.IsFTP && len(setup.Keys.Certificates) == 0 {
 		return ftpproxy.New(service.(ftpproxy.Service), nil, setup.TLS), nil

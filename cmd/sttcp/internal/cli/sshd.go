@@ -28,13 +28,16 @@ type sshdFlags struct {
 func (a *app) sshdConfigCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "sshd-config [SERVICE] [--from FILE] [-c FILE]",
-		Short: "Print the servers' sshd_config lines for public-key logins",
-		Long: `Print the lines with which a server of a service with "ssh" accept its login
-key. Append them to the server's /etc/ssh/sshd_config, check the file with "sshd
--t", and reload sshd. The gateway can then log in for each key in a user's
-authorized_keys, with that key's options. Passwords need no change. SERVICE may
-be left out if only one has "ssh".
+		Short: "Print the lines for the sshd_config of the servers",
+		Long: `Print the lines that a server of a service with "ssh" needs. Append them to the
+server's /etc/ssh/sshd_config, check the file with "sshd -t", and reload sshd.
+SERVICE may be left out if only one has "ssh".
 
+With two legs, the lines switch off the message "Last login", because a terminal
+keeps its backup only while both servers print the same text.
+
+With a login key, they let the gateway log in for each key in a user's
+authorized_keys, with that key's options. Passwords need no such lines.
 The lines must read the same AuthorizedKeysFile as sshd, or a key may get more
 rights through the gateway. Pass the server's configuration, which only root
 can read in full:
@@ -82,7 +85,10 @@ Without --from, the lines assume a path, and "sttcp doctor" warns about it.`,
 		if err != nil {
 			return fmt.Errorf("%s: service %s: %w", source.file, service.Name, err)
 		}
-		if flags.from == "" {
+		if err := sshd.CheckGreeting(); err != nil && service.Legs == 2 {
+			fmt.Fprintf(a.err, "sttcp: %v\n", err)
+		}
+		if flags.from == "" && service.SSH.LoginKey != "" {
 			fmt.Fprintf(a.err, "sttcp: these lines assume that AuthorizedKeysFile is %s for all users; a user with a different one "+
 				"can gain extra privileges through the gateway; pass the server's sshd_config with --from\n", flags.authorizedKeys)
 		}
@@ -147,8 +153,15 @@ func sshdLines(service *configs.Service, sources []netip.Addr, sshd login.SSHDCo
 		return "", errors.New("its servers see each client's own address, so they need no exemption; omit --exempt")
 	case exempt:
 		exemption, err := login.ExemptionLines(sources, sshd)
-		return lines + exemption, err
-	case parsed.LoginKey == nil:
+		if err != nil {
+			return "", err
+		}
+		lines += exemption
+	}
+	if service.Legs == 2 {
+		lines += login.GreetingLines
+	}
+	if lines == "" {
 		return "", errors.New("ssh.login_key is missing; add it for public-key logins; password logins need no change on the servers")
 	}
 	return lines, nil

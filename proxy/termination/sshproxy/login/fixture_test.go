@@ -177,7 +177,7 @@ func (g *gateway) serve(acceptor *login.Acceptor, c client) {
 	}
 	g.results <- result{strings.Join(names, " "), end}
 	if end == nil {
-		relay.Serve(g.fixture.ctx, g, c, peer, legs)
+		relay.Serve(g.fixture.ctx, g, configs.SSHOptions{}, c, peer, legs)
 	}
 }
 

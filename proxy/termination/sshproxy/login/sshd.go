@@ -2,6 +2,7 @@ package login
 
 import (
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -87,6 +88,22 @@ func ExemptionLines(sources []netip.Addr, config SSHDConfig) (string, error) {
 		}
 	}
 	return marker, nil
+}
+
+// GreetingLines are the lines for the end of sshd_config with which two servers greet a terminal alike. sshd accepts a global
+// setting only after "Match all".
+const GreetingLines = `# Both servers must print the same greeting, and the times of the last login can differ.
+Match all
+PrintLastLog no
+`
+
+// CheckGreeting returns an error if a line of the configuration takes precedence over GreetingLines.
+func (c SSHDConfig) CheckGreeting() error {
+	i := slices.IndexFunc(c.settings, func(s sshdSetting) bool { return s.is("PrintLastLog") })
+	if i < 0 || strings.EqualFold(c.settings[i].value, "no") {
+		return nil
+	}
+	return c.settings[i].explain(errors.New("sshd uses only the first such line, so change it to no, or a terminal can lose its backup at the login"))
 }
 
 func addressList(sources []netip.Addr) string {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -52,6 +53,8 @@ type channel struct {
 	wantsPTY     bool
 	hasProgram   bool // the client has requested a shell, command or subsystem
 	isSFTP       bool
+	runsRsync    bool // in either direction
+	mayBeUndone  bool // a server's state has changed since the last data; see repeatDrift
 	started      bool // data flows
 	owesDrift    bool // driftedLine must be sent to the client
 	clientKilled bool // the client has sent a signal
@@ -99,7 +102,7 @@ func (c *connection) addChannel(kind string, primary int, isForBoth bool) *chann
 	ch := &channel{conn: c, kind: kind, isSession: kind == "session", isForBoth: isForBoth, wake: make(chan struct{}, 1), primary: primary}
 	ch.tee = tee.New(time.Now(), tee.Config{
 		Primary: primary, HasBackup: isForBoth && c.hasEqualLegs(), IsTunnel: !ch.isSession, LagLimit: c.service.LagLimit(),
-		MayCloseAtEOF: mayCloseAtEOF(string(c.peer.Conn.ClientVersion())),
+		MayCloseAtEOF: mayCloseAtEOF(string(c.peer.Conn.ClientVersion())), HasTurns: c.options.HasTurns,
 	})
 	ch.changed.L = &c.mu
 	c.channels[ch] = struct{}{}
@@ -177,11 +180,11 @@ func (ch *channel) driveSide(i int) {
 
 // leaveSide ends the channel at a server that the tee has dropped. Closing the channel would look like a regular EOF to a
 // program that is still running. Instead, that program simply receives no more input, and the whole connection to the server is
-// closed once no other channel needs it.
+// closed once no other channel needs it. A terminal's program gets a hangup instead of an EOF, so its channel can be closed.
 func (ch *channel) leaveSide(i int) {
 	c, l, s := ch.conn, ch.conn.legs[i], &ch.sides[i]
 	switch {
-	case !ch.hasProgram || !ch.tee.IsCut(i):
+	case !ch.hasProgram || !ch.tee.IsCut(i) || ch.wantsPTY:
 		c.spawn(func() { _ = s.channel.Close() })
 	case c.hasBackup():
 		l.interrupted = append(l.interrupted, ch.programAt(i))
@@ -377,6 +380,8 @@ func (ch *channel) forwardRequest(r *ssh.Request) bool {
 		switch r.Type {
 		case "pty-req":
 			ch.wantsPTY = true
+		case "eow@openssh.com":
+			ch.tee.StopReading()
 		case "signal":
 			ch.clientKilled = true
 		case "shell", "exec", "subsystem":
@@ -404,14 +409,21 @@ func (ch *channel) startProgram(request, argument string) {
 	ch.hasProgram = true
 	ch.isSFTP = request == "subsystem" && argument == "sftp"
 	ch.upload.isCommand = request == "exec" && receivesFiles(argument)
-	ch.upload.isRsync = ch.upload.isCommand && isRsync(argument)
-	if ch.isSFTP {
+	ch.runsRsync = request == "exec" && isRsync(argument)
+	ch.upload.isRsync = ch.upload.isCommand && ch.runsRsync
+	switch {
+	case ch.isSFTP:
 		ch.tee.SetFramed()
-	} else if ch.wantsPTY {
+	case ch.wantsPTY:
 		ch.tee.SetTerminal()
+	case request == "shell", request == "exec" && bareShell.MatchString(argument):
+		ch.tee.SetShell()
 	}
 	ch.start()
 }
+
+// bareShell matches a command that only starts a shell, which then reads its commands from the client.
+var bareShell = regexp.MustCompile(`^\s*(?:(?:exec|sudo)\s+)?(?:\S*/)?(?:a|ba|da|k|z|c|tc|fi)?sh(?:\s+(?:-[^c\s]*|--[\w-]+))*\s*$`)
 
 // start begins forwarding the client's data. The SSH library delivers data and requests separately, so data forwarded any
 // earlier could overtake the request that starts the program.

@@ -71,6 +71,7 @@ func (ch *channel) addData(data []byte) {
 	if !ch.tee.HasData() {
 		ch.upload.firstByte = data[0]
 	}
+	ch.repeatDrift()
 	c.fromClient += uint64(len(data))
 	c.activeAt = now
 	ch.tee.Add(now, in)

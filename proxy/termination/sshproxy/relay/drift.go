@@ -1,6 +1,7 @@
 package relay
 
 import (
+	"bytes"
 	"slices"
 	"time"
 
@@ -34,7 +35,7 @@ var driftReasons = [...]string{
 	tee.Interrupted: "an SSH command was interrupted there",
 	tee.Late:        "an SSH command was still running there when its client continued",
 	tee.OtherEnd:    "an SSH command had a different exit status there",
-	tee.OtherOutput: "an SSH command with input had different output there",
+	tee.OtherOutput: "an SSH command had different output there",
 }
 
 // checkDrift reports the servers that may have different data because of this channel.
@@ -44,13 +45,62 @@ func (ch *channel) checkDrift() {
 	}
 	due := ch.dueReport()
 	for i, done := range ch.drifts {
-		if drift := ch.tee.Drift(i); done < due && drift != tee.NoDrift {
+		if done < due && ch.driftOf(i) != tee.NoDrift {
 			ch.drifts[i] = due
-			for _, server := range ch.conn.serversOf(i) {
-				ch.conn.service.ReportDrift(server, driftReasons[drift], done == unreported)
-			}
+			ch.reportDrift(i, done == unreported)
 		}
 	}
+}
+
+// repeatDrift reports the channel's drift again before more data, if an operator may have declared the server ready since.
+// Otherwise a terminal that stays open for days would keep running commands that a server in use never gets.
+func (ch *channel) repeatDrift() {
+	for i, done := range ch.drifts {
+		if ch.mayBeUndone && done != unreported && ch.driftOf(i) != tee.NoDrift {
+			ch.reportDrift(i, false)
+		}
+	}
+	ch.mayBeUndone = false
+}
+
+func (ch *channel) reportDrift(i int, isNew bool) {
+	for _, server := range ch.conn.serversOf(i) {
+		ch.conn.service.ReportDrift(server, driftReasons[ch.driftOf(i)], isNew)
+	}
+}
+
+// driftOf returns why the server of leg i may have different data because of this channel, or tee.NoDrift.
+func (ch *channel) driftOf(i int) tee.DriftReason {
+	drift := ch.tee.Drift(i)
+	switch {
+	case drift != tee.NoDrift && drift != tee.OtherOutput:
+		return drift
+	case i != ch.tee.Primary() && ch.haveFailedDifferently():
+		return tee.OtherEnd
+	case !ch.isOutputEvidence():
+		return tee.NoDrift
+	}
+	return drift
+}
+
+// haveFailedDifferently reports whether the program has failed on both servers, but with different exit statuses.
+func (ch *channel) haveFailedDifferently() bool {
+	a, b := ch.sides[0].exit, ch.sides[1].exit
+	haveFailed := ch.tee.EndOf(0) == tee.Failed && ch.tee.EndOf(1) == tee.Failed
+	return haveFailed && a != nil && b != nil && !bytes.Equal(a.Payload, b.Payload)
+}
+
+// isOutputEvidence reports whether different outputs suggest different data. Unless the servers keep data, a command without
+// input is assumed to be a query, such as `uptime`.
+//
+// The output of rsync has a random seed, so it always differs. A download changes nothing, and checkUpload judges an upload,
+// provided that both outputs could be parsed.
+func (ch *channel) isOutputEvidence() bool {
+	if ch.runsRsync {
+		isParsed := ch.upload.requests[0] != nil && ch.upload.requests[1] != nil
+		return ch.upload.isRsync && ch.tee.Done() && !isParsed
+	}
+	return ch.conn.options.KeepsData || ch.tee.HasData()
 }
 
 // serversOf returns the ID of the server of leg i. If the connection should have a second leg but never had one, serversOf

@@ -9,12 +9,14 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/configs"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/termination"
 	"sttcp/proxy/termination/sshproxy/tee"
@@ -49,6 +51,8 @@ type fixture struct {
 	missed   chan uint16
 	drifts   chan string // SERVER: REASON
 
+	repeatedDrifts atomic.Int32
+
 	mu      sync.Mutex
 	states  [2]conn.ServerState
 	changed chan struct{}
@@ -65,6 +69,8 @@ func (f *fixture) Log() *slog.Logger                       { return slog.Default
 func (f *fixture) ReportDrift(server uint16, reason string, isNew bool) {
 	if isNew {
 		f.drifts <- fmt.Sprint(server, ": ", reason)
+	} else {
+		f.repeatedDrifts.Add(1)
 	}
 }
 
@@ -131,6 +137,10 @@ func (c *cable) Write(p []byte) (int, error) {
 
 // newFixture starts a relay with one or two legs. serveGlobalRequests answers for the servers.
 func newFixture(t *testing.T, legs int, lagLimit time.Duration) *fixture {
+	return newFixtureWith(t, legs, lagLimit, configs.SSHOptions{})
+}
+
+func newFixtureWith(t *testing.T, legs int, lagLimit time.Duration, options configs.SSHOptions) *fixture {
 	t.Parallel()
 	b := &fixture{T: labtest.Limit(t, time.Minute), lagLimit: lagLimit, ended: make(chan termination.CloseReason, 1), admitted: make(chan termination.DescribeFunc, 1),
 		missed: make(chan uint16, 9), drifts: make(chan string, 2*MaxChannels), changed: make(chan struct{})}
@@ -149,7 +159,7 @@ func newFixture(t *testing.T, legs int, lagLimit time.Duration) *fixture {
 	b.abort = cancel
 	done := make(chan struct{})
 	go func() {
-		b.ended <- Serve(ctx, b, b, peer, all)
+		b.ended <- Serve(ctx, b, options, b, peer, all)
 		close(done)
 	}()
 	t.Cleanup(func() {

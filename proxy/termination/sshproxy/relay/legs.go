@@ -99,6 +99,9 @@ func (c *connection) applyServerStates() <-chan struct{} {
 			c.removeLeg(i, "out")
 		}
 	}
+	for ch := range c.channels {
+		ch.mayBeUndone = true
+	}
 	c.reconsider()
 	return changed
 }

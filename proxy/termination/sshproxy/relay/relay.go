@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/configs"
 	"sttcp/proxy/support/panics"
 	"sttcp/proxy/termination"
 	"sttcp/proxy/termination/sshproxy/tee"
@@ -38,6 +39,7 @@ type Leg struct {
 // connection is a client's connection with its legs.
 type connection struct {
 	service termination.Service
+	options configs.SSHOptions
 	client  termination.Client
 	peer    Peer
 	wake    chan struct{} // makes run check the state again
@@ -66,8 +68,10 @@ type connection struct {
 
 // Serve relays between the client and one or two legs, of which the first is the primary. It calls client.Admit, and
 // closes all connections before it returns.
-func Serve(ctx context.Context, service termination.Service, client termination.Client, peer Peer, legs []Leg) termination.CloseReason {
-	c := &connection{service: service, client: client, peer: peer, wake: make(chan struct{}, 1), done: make(chan struct{}),
+func Serve(
+	ctx context.Context, service termination.Service, options configs.SSHOptions, client termination.Client, peer Peer, legs []Leg,
+) termination.CloseReason {
+	c := &connection{service: service, options: options, client: client, peer: peer, wake: make(chan struct{}, 1), done: make(chan struct{}),
 		channels: map[*channel]struct{}{}, activeAt: time.Now(), end: termination.CloseReason{Reason: conn.EndClosed}}
 	for _, l := range legs {
 		c.legs = append(c.legs, &leg{Leg: l, up: true})

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/crypto/ssh"
 
+	"sttcp/configs"
 	"sttcp/proxy/termination/sshproxy/tee"
 	"sttcp/proxy/types/conn"
 )
@@ -195,8 +196,8 @@ func TestLossAfterExitStatus(t *testing.T) {
 	b.expectReason(conn.EndServerLost, false)
 }
 
-func TestTerminalChangesServers(t *testing.T) {
-	b := newFixture(t, 2, never)
+func TestTerminalWithTurnsChangesServers(t *testing.T) {
+	b := newFixtureWith(t, 2, never, configs.SSHOptions{HasTurns: true})
 	client, servers := b.session("pty-req", "xterm", "shell", "")
 	servers[0].send("s1$ ")
 	servers[1].send("s2$ ")

@@ -31,17 +31,17 @@ func receivesFiles(command string) bool {
 	if len(words) == 0 {
 		return false
 	}
-	switch path.Base(words[0]) {
-	case "scp":
+	if path.Base(words[0]) == "scp" {
 		return slices.ContainsFunc(words, func(w string) bool { return w[0] == '-' && strings.Trim(w, "-dprvq") == "t" })
-	case "rsync":
-		return slices.Contains(words, "--server") && !slices.Contains(words, "--sender")
 	}
-	return false
+	return isRsync(command) && !slices.Contains(words, "--sender")
 }
 
-// isRsync reports whether a command that receives files is rsync.
-func isRsync(command string) bool { return path.Base(strings.Fields(command)[0]) == "rsync" }
+// isRsync reports whether a command is the server's end of rsync.
+func isRsync(command string) bool {
+	words := strings.Fields(command)
+	return slices.Contains(words, "--server") && path.Base(words[0]) == "rsync"
+}
 
 // readRequests offers the output of a receiving rsync, until it ends or cannot be understood.
 func (ch *channel) readRequests(i int) {

@@ -43,7 +43,7 @@ func (t *Tee) Advance(now time.Time) {
 	t.track(&t.behindSince, backup.live && (lacksOutput || t.backupHoldsUpClient()))
 }
 
-// checkBackup drops a backup that is dead or silent.
+// checkBackup drops a backup that is dead or silent, or that cannot follow a dialogue.
 //
 // A program that cannot write its output may stop reading. If the backup has more output than the primary, it could wait for
 // the primary, which waits for the client, which waits for the backup. To break this deadlock, the outputs are treated as
@@ -51,7 +51,7 @@ func (t *Tee) Advance(now time.Time) {
 func (t *Tee) checkBackup() {
 	primary, backup := t.roles()
 	primaryHasFailed := primary.isSilent || primary.hasDied()
-	if backup.hasDied() || backup.isSilent && !primaryHasFailed {
+	if backup.hasDied() || t.hasLostDialogue() || backup.isSilent && !primaryHasFailed {
 		backup.drop()
 	}
 	waitsForPrimary := t.backupHoldsUpClient() && backup.holdsOutput() && !t.isWriting() && !primaryHasFailed
@@ -60,6 +60,16 @@ func (t *Tee) checkBackup() {
 		backup.discard(t.now, Stdout)
 		backup.discard(t.now, Stderr)
 	}
+}
+
+// hasLostDialogue reports whether data waits for a backup that will never get it: its output differs, or has stopped short of
+// what the client had seen. Until then a command without input can run to its end on the backup, whatever it prints.
+func (t *Tee) hasLostDialogue() bool {
+	_, backup := t.roles()
+	if len(backup.paced) == 0 || !t.needsEqualOutput(backup.paced[0]) {
+		return false
+	}
+	return t.differs || t.elapsed(latest(backup.paced[0].at, backup.progressAt), t.lagLimit)
 }
 
 // backupHoldsUpClient reports whether only the backup's full queue keeps the client from sending.
@@ -147,7 +157,7 @@ func (t *Tee) passOnDeath() {
 		// the server itself reports the signal
 		t.result = Complete
 		t.eof = true
-	case backup.live && t.readiness() == unable:
+	case t.differs, backup.live && t.readiness() == unable:
 		t.result = OutputsDiffer
 	default:
 		t.result = ServerLost
@@ -161,8 +171,8 @@ func (t *Tee) readiness() failoverReadiness {
 		return unable
 	case t.eof && !backup.isAtEOF() && !t.differs:
 		return catchingUp // the backup must end where the client's output ended
-	case t.terminal && !t.eof:
-		return t.terminalReadiness()
+	case t.comparison == byTurns && !t.eof:
+		return t.turnReadiness()
 	case t.differs:
 		return unable
 	case t.isBehind() || t.owesReply():
@@ -173,9 +183,9 @@ func (t *Tee) readiness() failoverReadiness {
 	return ready
 }
 
-// terminalReadiness reports whether the backup can take over a terminal. The backup must have received all input. Its output
+// turnReadiness is readiness for a comparison byTurns. The backup must have received all input. Its output
 // must also have reached the client's position, or have stalled for lag.limit.
-func (t *Tee) terminalReadiness() failoverReadiness {
+func (t *Tee) turnReadiness() failoverReadiness {
 	primary, backup := t.roles()
 	switch {
 	case len(backup.paced) > 0 || t.owesReply():
@@ -206,8 +216,10 @@ func (t *Tee) finish() {
 		if !l.live {
 			continue
 		}
-		l.discard(t.now, Stdout)
-		l.discard(t.now, Stderr)
+		if !t.comparesAtInput(l) {
+			l.discard(t.now, Stdout)
+			l.discard(t.now, Stderr)
+		}
 		hasEnded := l.end != Running && l.isDrained()
 		if hasEnded || l.isSilent || t.elapsed(latest(t.endedSince, l.progressAt), t.timeToFinish(i)) {
 			l.drop()

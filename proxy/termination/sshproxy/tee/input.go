@@ -73,7 +73,7 @@ func (t *Tee) Add(now time.Time, in *Input) {
 	}
 	primary, backup := t.roles()
 	in.at = now
-	in.isBoundary = t.terminal
+	in.isBoundary = t.comparison == byTurns
 	for s := range primary.outputs {
 		in.seen[s] = primary.outputs[s].position()
 		if in.isBoundary {
@@ -162,9 +162,11 @@ func (t *Tee) mayRelease(in *Input) bool {
 	_, backup := t.roles()
 	reached := backup.hasReached(in.seen)
 	switch {
+	case t.needsEqualOutput(in):
+		return reached && !t.differs // hasLostDialogue bounds the wait
 	case in.Ends && !reached && !t.terminal:
 		return t.elapsed(latest(in.at, latest(backup.readAt, backup.progressAt)), t.patienceBeforeEnd())
-	case t.differs && !t.terminal, reached && !t.differs:
+	case t.differs && t.comparison != byTurns, reached && !t.differs:
 		return true
 	case reached && t.elapsed(backup.readAt, quiet):
 		return true // the terminal's longer output has ended too
@@ -173,6 +175,11 @@ func (t *Tee) mayRelease(in *Input) bool {
 	}
 	slowsClient := backup.lanes[Data].bytes >= QueueLimit/2 || backup.lanes[Requests].bytes >= QueueLimit/2
 	return slowsClient || t.elapsed(in.at, t.lagLimit)
+}
+
+// needsEqualOutput reports whether the backup may get an input only after it has sent exactly what the client had seen.
+func (t *Tee) needsEqualOutput(in *Input) bool {
+	return t.comparison == asDialogue && in.InputQueue == Data && in.Size > 0
 }
 
 // patienceBeforeEnd returns how long the client's EOF is withheld from a lagging backup that makes no progress. An early EOF

@@ -73,13 +73,14 @@ func (t *Tee) Written(s Stream) { t.writing[s] = false }
 // Drain reports that no more pieces will follow on a stream, for whatever reason.
 func (t *Tee) Drain(leg int, s Stream) { t.legs[leg].outputs[s].drained = true }
 
-// compare consumes the backup's pieces up to the primary's position.
+// compare consumes the backup's pieces up to the primary's position. If the next input depends on the comparison, it stops at
+// the position of that input, because checksums can be compared only at the same length.
 func (t *Tee) compare() {
 	primary, backup := t.roles()
-	beforeBoundary := len(backup.paced) > 0 && backup.paced[0].isBoundary
+	beforeInput := t.comparesAtInput(backup)
 	for s := range backup.outputs {
 		out, goal := &backup.outputs[s], primary.outputs[s].position()
-		if beforeBoundary {
+		if beforeInput {
 			goal = backup.paced[0].seen[s]
 		}
 		if missing := min(goal.count-out.count, int64(len(out.compared()))); missing > 0 {
@@ -89,17 +90,25 @@ func (t *Tee) compare() {
 		}
 		isOther := out.count == goal.count && out.position() != goal
 		isShorter := out.count < goal.count && out.drained && backup.eof
-		isLonger := (t.eof || primary.hasExited() && primary.isDrained()) && out.holds()
-		if isOther || isShorter || isLonger {
+		hasPrimaryEnded := t.eof || primary.hasExited() && primary.isDrained()
+		isLonger := hasPrimaryEnded && out.count >= primary.outputs[s].count && out.holds()
+		switch hasOtherLength := isShorter || isLonger; {
+		case isOther, hasOtherLength && !t.isUnread:
 			t.recordDifference()
+		case hasOtherLength:
+			t.differs = true // equal programs stop at different bytes, so this says nothing about the servers' data
 		}
-		// A terminal keeps what the backup has sent beyond the client's position, until the next input.
-		isUseless := t.differs && (!t.terminal || beforeBoundary)
-		if isUseless || t.result != Open {
+		// With turns, the backup keeps what it has sent beyond the client's position, until the next input.
+		isUseless := t.differs && (t.comparison != byTurns || beforeInput)
+		isOver := t.result != Open && !beforeInput
+		if isUseless || isOver {
 			backup.discard(t.now, Stream(s))
 		}
 	}
 }
+
+// comparesAtInput reports whether a leg's output must still be compared before its next input, even if the client has left.
+func (t *Tee) comparesAtInput(l *leg) bool { return len(l.paced) > 0 && t.comparison != asStream }
 
 func (t *Tee) recordDifference() {
 	t.differs = true

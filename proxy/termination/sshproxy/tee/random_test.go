@@ -38,6 +38,7 @@ type schedule struct {
 	outputs [Legs][Streams][]byte
 	sent    [Legs][Streams]int
 	typed   []byte
+	seen    [][Streams]int // for each typed byte, how much output the client had received
 	differ  bool
 	victim  int
 	fault   string
@@ -67,8 +68,10 @@ func newSchedule(random *rand.Rand) *schedule {
 	if s.differ { // the last byte shows which server has sent the end
 		output := s.outputs[1][random.IntN(int(Streams))]
 		output[random.IntN(len(output))], output[len(output)-1] = '!', '!'
-	} else if random.IntN(2) == 0 {
-		s.SetTerminal() // with equal outputs it is exact too
+	}
+	if random.IntN(2) == 0 {
+		s.hasTurns = !s.differ && random.IntN(2) == 0 // with equal outputs it is exact too
+		s.SetTerminal()
 	}
 	s.holdsEOF = random.IntN(4) != 0
 	return s
@@ -87,6 +90,7 @@ func (s *schedule) run() {
 		switch s.random.IntN(8) {
 		case 0:
 			if len(s.typed) < inputs {
+				s.seen = append(s.seen, [Streams]int{len(s.got[Stdout]), len(s.got[Stderr])})
 				s.typed = append(s.typed, byte('0'+len(s.typed)))
 				s.input(Data, string(s.typed[len(s.typed)-1:]), 1)
 			}
@@ -132,6 +136,16 @@ func (s *schedule) produce(leg int, stream Stream) {
 	}
 }
 
+// hasSentAllSeenBefore reports whether the servers' outputs are equal in all that the client had received before its nth input.
+func (s *schedule) hasSentAllSeenBefore(n int) bool {
+	for stream := range Streams {
+		if n > 0 && !bytes.HasPrefix(s.outputs[1][stream], s.outputs[0][stream][:s.seen[n-1][stream]]) {
+			return false
+		}
+	}
+	return true
+}
+
 func (s *schedule) check() error {
 	primary := s.Primary()
 	isSuccess := s.Result() == Complete && s.EndOf(primary) == Succeeded
@@ -142,7 +156,12 @@ func (s *schedule) check() error {
 		}
 	}
 	for leg, fed := range s.fed {
-		isHealthy := leg != s.victim || s.fault == "nothing" || s.fault == "pauses"
+		if s.comparison == asDialogue && leg == 1 && primary == 0 && !s.hasSentAllSeenBefore(len(fed)) {
+			return fmt.Errorf("s2 has got input after a difference")
+		}
+		// A backup leaves a dialogue that it cannot follow.
+		mayLeave := s.comparison == asDialogue && leg == 1 && (s.differ || s.fault == "pauses" && s.victim == 1)
+		isHealthy := !mayLeave && (leg != s.victim || s.fault == "nothing" || s.fault == "pauses")
 		if isHealthy && isSuccess && s.IsCut(leg) {
 			return fmt.Errorf("s%d is healthy, but its program was cut", leg+1)
 		}

@@ -47,7 +47,7 @@ const (
 	Interrupted             // a server did not run it to completion
 	Late                    // the client saw it end while a server was still running it
 	OtherEnd                // it succeeded on only one server
-	OtherOutput             // it had input, and the outputs differed
+	OtherOutput             // the outputs differed
 )
 
 // Result is how the channel ended for the client.
@@ -62,6 +62,19 @@ const (
 	OutputsDiffer        // the primary is lost, and the backup's output differs
 )
 
+// comparison is what a difference between the outputs means for the backup.
+type comparison uint8
+
+const (
+	// asStream: the backup cannot take over, but still gets the input, so that a differing greeting does not truncate an upload.
+	asStream comparison = iota
+	// asDialogue: the backup gets no more data either. The client's next command may name a folder that only the primary has
+	// printed, so `cd` would fail on the backup, and `rm *` would empty another folder.
+	asDialogue
+	// byTurns: the difference is forgotten at the client's next input.
+	byTurns
+)
+
 // Config describes a new channel.
 type Config struct {
 	Primary   int
@@ -69,7 +82,9 @@ type Config struct {
 	IsTunnel  bool // its ends are sockets, which have no exit status
 	// MayCloseAtEOF is set if the client may answer the EOF by closing the channel, although it wants the exit status.
 	MayCloseAtEOF bool
-	LagLimit      time.Duration
+	// HasTurns is set if a terminal's comparison restarts at each input, so that it can fail over after a difference.
+	HasTurns bool
+	LagLimit time.Duration
 }
 
 // Tee is the state of one channel. Its methods must not be called concurrently.
@@ -77,6 +92,7 @@ type Tee struct {
 	lagLimit time.Duration
 	isTunnel bool
 	holdsEOF bool      // the EOF waits for the program's end; see checkPrimary
+	hasTurns bool      // see Config
 	isAlone  bool      // the channel never had a backup
 	now      time.Time // time of the last Advance
 	deadline time.Time // when Advance must run again
@@ -86,11 +102,13 @@ type Tee struct {
 	result  Result
 
 	terminal    bool
-	differs     bool          // the backup's output differs; for a terminal, since the last input
+	comparison  comparison
+	differs     bool          // the backup's output differs; with byTurns, since the last input
 	hasDiffered bool          // the outputs have differed at some point
 	isFramed    bool          // see SetFramed
 	hasData     bool          // the client has sent data
 	inputEnded  bool          // the client has sent EOF
+	isUnread    bool          // see StopReading
 	isOvertaken bool          // see Late
 	writing     [Streams]bool // a piece is being written to the client
 	eof         bool          // EOF is to be sent to the client
@@ -122,6 +140,7 @@ type leg struct {
 func New(now time.Time, config Config) *Tee {
 	t := &Tee{now: now, lagLimit: config.LagLimit, isTunnel: config.IsTunnel, isAlone: !config.HasBackup, primary: config.Primary}
 	t.holdsEOF = config.MayCloseAtEOF && !config.IsTunnel
+	t.hasTurns = config.HasTurns
 	seed := maphash.MakeSeed()
 	for i := range t.legs {
 		l := &t.legs[i]
@@ -134,8 +153,17 @@ func New(now time.Time, config Config) *Tee {
 	return t
 }
 
-// SetTerminal marks the channel as a terminal, which may fail over even if the servers' outputs differ.
-func (t *Tee) SetTerminal() { t.terminal = true }
+// SetTerminal marks the channel as a terminal.
+func (t *Tee) SetTerminal() {
+	t.terminal = true
+	t.comparison = asDialogue
+	if t.hasTurns {
+		t.comparison = byTurns
+	}
+}
+
+// SetShell marks the channel as a shell without a terminal, whose input consists of commands.
+func (t *Tee) SetShell() { t.comparison = asDialogue }
 
 // SetFramed records that the input consists of requests with lengths, as in SFTP, so that the program can detect truncated
 // input.
@@ -155,9 +183,13 @@ func (t *Tee) SetEnd(leg int, end ChannelEnd) {
 	}
 }
 
+// StopReading reports that the client wants no more output, as in `ssh host cat file | head`.
+func (t *Tee) StopReading() { t.isUnread = true }
+
 // Abandon reports that the client has closed the channel or its connection. Its remaining input may still follow.
 func (t *Tee) Abandon() {
 	if t.result == Open {
+		t.StopReading()
 		t.result = Abandoned
 	}
 }
@@ -206,6 +238,8 @@ func (t *Tee) Drift(leg int) DriftReason {
 		return Absent
 	case t.isAlone:
 		return NoDrift
+	case !isBackup && other.isInterrupted():
+		return NoDrift // the primary has got further, so it remains the reference
 	case own.isInterrupted():
 		return Interrupted
 	case other.isInterrupted() || !isBackup:
@@ -214,7 +248,7 @@ func (t *Tee) Drift(leg int) DriftReason {
 		return Late
 	case own.end != Running && other.end != Running && own.end != other.end:
 		return OtherEnd
-	case t.hasData && t.hasDiffered:
+	case t.hasDiffered:
 		return OtherOutput
 	}
 	return NoDrift

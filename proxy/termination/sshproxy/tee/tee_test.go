@@ -134,6 +134,10 @@ func (f *fixture) do(line string) bool {
 	switch cmp.Or(verb, who) {
 	case "terminal":
 		f.SetTerminal()
+	case "turns":
+		f.hasTurns = true
+	case "shell":
+		f.SetShell()
 	case "tunnel":
 		f.isTunnel, f.holdsEOF = true, false
 	case "paramiko":
@@ -156,6 +160,8 @@ func (f *fixture) do(line string) bool {
 		f.input(Data, "<flood>", QueueLimit)
 	case "requests":
 		f.input(Requests, "<"+text+">", 0)
+	case "stops":
+		f.StopReading()
 	case "leaves":
 		f.Abandon()
 		f.input(Data, "<close>", 0)

@@ -18,7 +18,7 @@ PREFIX ?= /usr/local
 
 # `$(INSTALL) PACKAGE...` installs the Debian packages that are missing.
 INSTALL       := @e2e/install-packages
-DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server vsftpd
+DEMO_PACKAGES := iproute2 nginx-light haproxy openssh-server vsftpd xinetd inetutils-telnetd
 BPF_PACKAGES  := clang llvm libbpf-dev
 CGO_PACKAGES  := gcc libc6-dev
 
@@ -77,7 +77,8 @@ check: vet ## runs the linters and the tests that need no root
 	$(GO) test -short -vet=off ./...
 
 demo: machine ## breaks servers and gateways under open connections, in a minute (root)
-	$(INSTALL) $(DEMO_PACKAGES)
+	$(INSTALL) $(DEMO_PACKAGES) m4
+	$(UNPACK) sendmail sendmail-bin sendmail-cf
 	$(GO) build -o bin/demo ./e2e/demo
 	@STTCP_BIN=$(CURDIR)/$(BIN) bin/demo
 

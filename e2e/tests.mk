@@ -8,7 +8,7 @@
 UNPACK        := @e2e/unpack-packages
 VM_PACKAGES   := iproute2 nftables ethtool qemu-system-x86 busybox-static cpio kmod
 TEST_PACKAGES := $(DEMO_PACKAGES) $(CGO_PACKAGES) nftables iptables ethtool procps curl openssl python3 \
-                 redis-server postgresql dovecot-imapd xinetd inetutils-telnetd openssh-client ssh-audit rsync socat psmisc prometheus \
+                 redis-server postgresql dovecot-imapd openssh-client ssh-audit rsync socat psmisc prometheus \
                  munin-node python3-psycopg2 python3-paramiko putty-tools dropbear-bin
 FULL_PACKAGES := $(TEST_PACKAGES) $(BPF_PACKAGES) frr chromium apache2 libapache2-mod-php gunicorn nodejs
 SSH_PACKAGES  := openssh-tests libnet-ssh2-perl libjsch-java default-jdk-headless

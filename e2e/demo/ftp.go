@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"time"
 
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
@@ -19,30 +18,11 @@ const ftpIntro = `FTP (protocol: ftp, legs: 2). Two vsftpd servers have separate
 
 var ftp world.FTPDialog
 
-// showFTP shows an upload that survives its server. It has a lab of its own, because the killed server stays stale.
-func showFTP(ctx context.Context) (err error) {
-	ctx, cancel := context.WithTimeout(ctx, time.Minute)
-	defer cancel()
+// showFTP shows an upload that survives its server.
+func showFTP(ctx context.Context) error {
 	fmt.Print(ftpIntro)
-	l, err := lab.New(lab.Options{Cards: lab.NoCards, Hosts: lab.Standard("client", "g1", "s1", "s2")})
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, l.Close()) }()
-	for _, server := range []string{"s1", "s2"} {
-		if _, err := rig.StartWritableVsftpd(ctx, l.Host(server)); err != nil {
-			return err
-		}
-	}
-	s := newStage(ctx, l, "client")
-	err = s.Start(ctx, rig.Config{Services: []rig.Service{{Name: "files", Ports: "21", Extra: "protocol: ftp\nlegs: 2"}}})
-	if err == nil {
-		err = s.storeAndFetch()
-	}
-	if err != nil {
-		return fmt.Errorf("FTP: %w%s", err, s.logs())
-	}
-	return nil
+	service := rig.Service{Name: "files", Ports: "21", Extra: "protocol: ftp\nlegs: 2"}
+	return showApart(ctx, service, rig.StartWritableVsftpd, (*stage).storeAndFetch)
 }
 
 // storeAndFetch uploads the file while a server dies, and downloads it in the same session.
@@ -99,11 +79,8 @@ func (s *stage) uploadAndKill(data *rig.Conn) error {
 	if err != nil {
 		return err
 	}
-	primary, err := s.Gateway.Primary(s.ctx, "files")
+	primary, err := s.killPrimary("files")
 	if err != nil {
-		return err
-	}
-	if err := s.Lab.Host(primary).KillAll(); err != nil {
 		return err
 	}
 	fmt.Printf("  -- vsftpd on the primary %s is killed when the client has sent %s of %s --\n", primary, mebibytes(sent), mebibytes(file.Size))

@@ -1,6 +1,6 @@
 // Command demo breaks unmodified servers under open connections, in network namespaces on this machine. It begins with the
 // same kill behind HAProxy and behind the gateway. Then it shows failures of servers and of a gateway with two legs, a web
-// application with one leg, HTTPS, SSH, FTP, and three gateways that share an address.
+// application with one leg, HTTPS, SSH, FTP, telnet, sendmail, and three gateways that share an address.
 // The exit status is 0 only if the gateway's clients got every byte right. `make demo` runs it.
 package main
 
@@ -107,11 +107,10 @@ func run(ctx context.Context, keep bool) (err error) {
 	if err := s.encrypted(); err != nil {
 		return fmt.Errorf("encrypted connections: %w%s", err, s.logs())
 	}
-	if err := showFTP(ctx); err != nil {
-		return err
-	}
-	if err := showSpread(ctx); err != nil {
-		return err
+	for _, show := range []func(context.Context) error{showFTP, showTelnet, showMail, showSpread} {
+		if err := show(ctx); err != nil {
+			return err
+		}
 	}
 	if err := s.compare(); err != nil {
 		return fmt.Errorf("compare without a failure: %w%s", err, s.logs())

@@ -1,4 +1,4 @@
-include(`/usr/share/sendmail/cf/m4/cf.m4')dnl
+include(_CF_DIR_`m4/cf.m4')dnl
 OSTYPE(`debian')dnl
 define(`confDOMAIN_NAME', `mail.example.com')dnl
 define(`confDELIVERY_MODE', `queueonly')dnl

@@ -1,5 +1,5 @@
 include(_CF_DIR_`m4/cf.m4')dnl
-OSTYPE(`debian')dnl
+OSTYPE(`linux')dnl
 define(`confDOMAIN_NAME', `mail.example.com')dnl
 define(`confDELIVERY_MODE', `queueonly')dnl
 define(`confQUEUE_LA', `1000')dnl

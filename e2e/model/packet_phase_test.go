@@ -25,6 +25,19 @@ var rarePacketTests = map[string]func(t *testing.T, seen *coverage){
 		d.answer(leg1, 101, 101, 0)
 		d.wantPhase(conn.PhaseFinished)
 	},
+	"a dialogue waits for a backup that has been late": func(t *testing.T, seen *coverage) {
+		d := newOpeningPacketTest(t, false)
+		d.seen = seen
+		d.step.policy.is_dialogue, d.step.policy.hold_limit, d.step.policy.late = 1, defaultHold, 1<<leg1
+		d.receive(leg0, packetTestSYNACK)
+		d.receive(leg1, packetTestSYNACK)
+		d.acknowledge(0, openWindow)
+		d.answer(leg0, 0, 5, 0)
+		d.wantBothLegs()
+		if !hasLeg(&d.conn, leg1) || d.conn.gate.status != u8(conn.GateClosed) {
+			t.Error("the greeting does not wait for the backup")
+		}
+	},
 	"an announced close does not park": func(t *testing.T, seen *coverage) {
 		d := newHTTPPacketTest(t)
 		d.seen = seen

@@ -130,7 +130,8 @@ func TestUnknownHostName(t *testing.T) {
 func newLeasedWorld(t *testing.T) *world.World {
 	w := world.New(t, lab.Options{}, "g2", "w1")
 	w.Serve(world.TestServer(7))
-	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{{Name: "svc", Ports: "7", Extra: world.Stateful}}}))
+	service := rig.Service{Name: "svc", Ports: "7", Extra: "legs: 2\n" + world.Stateful}
+	w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2", "w1"}, Services: []rig.Service{service}}))
 	w.Roles()
 	return w
 }

@@ -274,7 +274,7 @@ func largestCluster(t *testing.T, vips int) {
 			servers = fmt.Sprintf("{name: s1, address: %v, port: %d}, %s", w.Lab.Host("s1").Addr4(), farmPort, farmServer(2*n, ""))
 		}
 		needsLease := v >= vips-configs.MaxLeases
-		return farmService(n, 1000+i, fmt.Sprintf("stateful: %t, servers: [%s]", needsLease && i == services-1, servers))
+		return farmService(n, 1000+i, fmt.Sprintf("legs: 2, stateful: %t, servers: [%s]", needsLease && i == services-1, servers))
 	}
 	list := listOf(vips, func(v int) string {
 		prefer := fmt.Sprintf("prefer: [g1], preempt: %t", v < vips-1) // the last one must stay away after its switchover

@@ -34,6 +34,7 @@ type connProof struct {
 func Rules(s *catalog.Service) compare.Config {
 	return compare.Config{
 		Strict:   s.Config.Stateful,
+		Dialogue: s.Config.IsDialogue(),
 		Masks:    compare.NewMasks(s.Config.Compare.Mask...),
 		Boundary: s.Config.Boundary,
 	}

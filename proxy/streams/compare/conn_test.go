@@ -315,6 +315,26 @@ func TestMissedResponseIsNoDifference(t *testing.T) {
 	}
 }
 
+func TestWhoWaitsWhileAMaskMayStillMatch(t *testing.T) {
+	for name, tc := range map[string]struct {
+		rules Config
+		waits bool
+	}{
+		"a stateless service": {rules: Config{Masks: idMask, Boundary: configs.BoundaryNone}},
+		"a dialogue":          {rules: Config{Masks: idMask, Boundary: configs.BoundaryNone, Dialogue: true}, waits: true},
+		"a strict service":    {rules: Config{Masks: idMask, Boundary: configs.BoundaryNone, Strict: true}, waits: true},
+	} {
+		s := newScript(t, tc.rules)
+		s.compareEvent.GateClosed = true
+		s.answer(0, "id=1")
+		s.answer(1, "id=2")
+		verdict := s.decide(0).Verdict
+		if waits := verdict == nil; waits != tc.waits || !waits && verdict.Kind != conn.CommandUndecided {
+			t.Errorf("%s: the verdict is %+v, but should the client wait: %v", name, verdict, tc.waits)
+		}
+	}
+}
+
 // Without a daemon, the data plane ends a dispute by itself. The next daemon finds the copies.
 func TestDifferenceWithoutDaemonIsReported(t *testing.T) {
 	s := newScript(t, Config{Masks: idMask, Boundary: configs.BoundaryNone})

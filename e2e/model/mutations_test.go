@@ -44,7 +44,7 @@ var mistakes = []mutation{
 	{"servers get no reset", "reset_leg", "return;", 14},
 	{"refusal is silence", "is_refusal", "return false;", 561},
 	{"an outage counts as silence", "is_dead", "return is_only_one_not_up(s, l) || s->now - leg_at(c, l)->awaited_at > 2 * PROBE_EVERY;", 4284},
-	{"slow server stays", "is_slow", "return false;", 87},
+	{"slow server stays", "has_lagged", "return false;", 87},
 	{"wait: a reset that the client ignores is not repeated", "follow_up_reset", "return cancel_recheck(c), 0;", 21188},
 	{"dead server stays", "is_dead", "return false;", 1598},
 

@@ -182,39 +182,20 @@ func TestOpenedGateFillsItsHole(t *testing.T) {
 	}
 }
 
-// newStalledDownload returns a download whose primary has been behind for half of the lag limit.
-func newStalledDownload(t *testing.T) *packetTest {
+// A primary that pauses in a download may be working on the rest, which a broken backup sends at once.
+func TestStalledDownloadKeepsItsPrimary(t *testing.T) {
 	d := newPacketTest(t, false)
 	for d.acked <= downloadLength {
 		d.answerBoth(d.acked, d.acked+chunk)
 		d.acknowledge(d.acked+chunk, openWindow)
 	}
-	d.answer(leg1, d.acked, d.acked+chunk, 0)
-	d.wait(lagLimit / 2)
-	return d
-}
-
-// A successor that has missed a swap would let the former primary continue the other server's bytes (P3).
-func TestSwapNeedsStandby(t *testing.T) {
-	for isListening, want := range map[bool]u8{false: leg0, true: leg1} {
-		d := newStalledDownload(t)
-		d.step.policy.has_peers, d.step.policy.needs_confirmation = 1, flag(isListening)
-		if d.answer(leg1, d.acked, d.acked+chunk, 0); d.conn.primary != want {
-			t.Errorf("a standby is listening: %t; the primary is s%d, want s%d", isListening, d.conn.primary, want)
+	for range 4 {
+		d.answer(leg1, d.acked, d.acked+chunk, 0)
+		d.answer(leg0, d.acked, d.acked, 0)
+		if d.wantBothLegs(); d.conn.primary != leg0 {
+			t.Fatal("the backup has become the primary")
 		}
-	}
-}
-
-// The servers' network fails in a download, at a moment when the backup is ahead. See is_overtaken().
-func TestSilentBackupDoesNotOvertake(t *testing.T) {
-	d := newStalledDownload(t)
-	d.receive(clientEnd, sack(d.asked-1, d.acked)) // a keep-alive
-	if d.conn.primary != leg0 {
-		t.Fatal("a silent backup has become the primary")
-	}
-	d.answer(leg1, d.acked, d.acked+chunk, 0)
-	if d.conn.primary != leg1 {
-		t.Fatal("the stalled server is still the primary, although the backup retransmits")
+		d.wait(lagLimit / 2)
 	}
 }
 

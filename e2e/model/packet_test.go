@@ -118,6 +118,8 @@ func (p *packetTest) wantBothLegs() {
 	}
 }
 
+func (p *packetTest) isLate(leg uint8) bool { return p.step.effects.late&(1<<leg) != 0 }
+
 func (p *packetTest) wantLost(leg uint8, why u8) {
 	p.t.Helper()
 	if got := p.step.effects.lost[leg]; got != why {
@@ -225,14 +227,16 @@ func TestSmallWindowIsNoLag(t *testing.T) {
 		d.wait(lagLimit)
 		d.answer(leg0, d.acked, d.acked, 0)
 		d.answer(leg1, d.acked, end, 0)
-		d.wantBothLegs()
+		if d.wantBothLegs(); d.isLate(leg0) {
+			t.Fatal("the primary is late, although it waits for the client's window")
+		}
 	}
 	d.acknowledge(d.acked, 100)
 	d.wait(lagLimit + 1)
 	d.answer(leg0, d.acked, d.acked, 0)
 	d.answer(leg1, d.acked, end, 0)
-	if d.step.effects.lost[leg0] != lostLags {
-		t.Errorf("reasons of lost legs: %v, want that the primary lags once the window is open", d.step.effects.lost)
+	if !d.isLate(leg0) {
+		t.Error("the primary is not late, although the window is open")
 	}
 }
 
@@ -470,18 +474,25 @@ func TestSilentServerGoesWhenOtherIsHeard(t *testing.T) {
 	d.wantLost(leg0, lostSilent)
 }
 
-// The primary's response may have gone to another gateway since its last packet. See is_slow().
-func TestSlowServerGoesWhenItIsHeard(t *testing.T) {
-	d := newPacketTest(t, false)
-	d.answer(leg1, 0, 10, 0)
-	for range 2 {
-		d.wantBothLegs()
-		d.wait(lagLimit/2 + 1)
+// A late primary is only reported, and loses its leg at the long deadline. Without a daemon, nobody would act on that report. The
+// primary must have been heard after the deadline, because its response may have gone to another gateway. See has_lagged().
+func TestLatePrimary(t *testing.T) {
+	for daemonRuns, deadline := range map[bool]int{true: 16 * lagLimit, false: lagLimit} {
+		d := newPacketTest(t, false)
+		d.step.policy.daemon_runs = flag(daemonRuns)
 		d.answer(leg1, 0, 10, 0)
-		d.wantBothLegs()
-		d.answer(leg0, 0, 0, 0) // the reply to a probe
+		const interval = lagLimit/2 + 1
+		for waited := interval; waited < deadline+interval; waited += interval {
+			d.wantBothLegs()
+			d.wait(interval)
+			d.answer(leg1, 0, 10, 0)
+			d.wantBothLegs()
+			if d.answer(leg0, 0, 0, 0); d.isLate(leg0) != (waited > lagLimit) { // the reply to a probe
+				t.Fatalf("after %d ms, the primary is late: %t", waited, d.isLate(leg0))
+			}
+		}
+		d.wantLost(leg0, lostLags)
 	}
-	d.wantLost(leg0, lostLags)
 }
 
 // After a takeover, the data plane probes a server that sends a keep-alive. See were_both_silent().

@@ -39,11 +39,11 @@ func TestClosedWindowBesideOpenWindow(t *testing.T) {
 			d := newPacketTest(t, false)
 			announce := func(leg uint8, window uint16) bool {
 				d.receive(leg, segment{seq: packetTestFirst, ack: packetTestFirst + d.asked, flags: flagACK, window: window})
-				return d.step.effects.lost[full] == lostLags
+				return d.step.effects.lost[full] == lostLags || d.isLate(full)
 			}
 			d.receive(clientEnd, segment{seq: packetTestFirst + d.asked, ack: packetTestFirst, length: 1000, flags: flagACK, window: openWindow})
 			d.asked += 1000
-			isLost := false
+			isLost := false // or, if it is the primary, reported
 			for waited := 0; waited < 3*lagLimit && !isLost; waited += 1000 {
 				isLost = announce(full^1, window) || announce(full, 0)
 				d.wait(1000)

@@ -33,6 +33,7 @@ func (joinHandler) FailedOver(conn.Failover)  {}
 func (joinHandler) Flush()                    {}
 func (joinHandler) CheckPort(conn.PortCheck)  {}
 func (h joinHandler) Ended(e conn.FinalState) { h.Joiner.Ended(e.ID) }
+func (joinHandler) Late(conn.Wait)            {}
 func (h joinHandler) Lost(l conn.LegLost)     { h.Joiner.Lost(time.Now(), l.ID, l.Server, l.Why) }
 
 // The sessions of the lab's services: lines, of which the first is a login, and HTTP with resume.

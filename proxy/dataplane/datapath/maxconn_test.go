@@ -19,6 +19,7 @@ type quietHandler struct{ *recorder }
 
 func (quietHandler) OnCompare(*conn.CompareEvent) {}
 func (quietHandler) CheckPort(conn.PortCheck)     {}
+func (quietHandler) Late(conn.Wait)               {}
 func (quietHandler) Lost(conn.LegLost)            {}
 func (quietHandler) Ended(conn.FinalState)        {}
 

@@ -139,6 +139,7 @@ func (r *recorder) LegEnded(conn.Conn, conn.Leg) {}
 func (r *recorder) FailedOver(conn.Failover)   {}
 func (r *recorder) Flush()                     {}
 func (r *recorder) CheckPort(c conn.PortCheck) { r.checks <- c }
+func (r *recorder) Late(conn.Wait)             {}
 func (r *recorder) Lost(l conn.LegLost)        { r.lost <- l }
 func (r *recorder) Ended(e conn.FinalState)    { r.ended <- e }
 

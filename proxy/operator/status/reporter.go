@@ -35,6 +35,8 @@ type ReporterInputs struct {
 	IsHealthy func(s *catalog.Service, server int) bool
 	// IsConfirmed reports whether a check that began at or after `since` has confirmed the result of IsHealthy.
 	IsConfirmed func(s *catalog.Service, server int, since time.Time) bool
+	// LagLimit returns how long a service's clients currently wait for a silent program.
+	LagLimit func(*catalog.Service) time.Duration
 	// IsLocal reports whether a server's address belongs to this host.
 	IsLocal func(server netip.Addr) bool
 	// ShardFindings returns what keeps this gateway from serving its shards, or from taking over others.
@@ -135,6 +137,8 @@ func (r *Reporter) Services() []Service {
 			Turns: inTable.Turns, Drifts: inWorkers.Drifts, Responses: sumOfResponses(r.responses(s)...),
 			Resync: r.resyncs.of(s.Name), AtFormerAddresses: r.countAtFormerAddresses(s.ID),
 		}
+		limit := r.reporterInputs.LagLimit(s.Service)
+		service.LagLimitSeconds, service.IsLagLimitRaised = limit.Seconds(), limit > s.Config.Lag.Limit
 		for _, each := range r.outcomes(s) {
 			service.FailureCounts.add(each)
 		}

@@ -40,6 +40,9 @@ type Service struct {
 	AtFormerAddresses int `json:"-"`
 	// Spreads is true if all shards of its virtual IP receive connections.
 	Spreads bool `json:"spreads,omitempty"`
+	// LagLimitSeconds is the lag.limit in effect. If the file does not give that key, slow responses raise it above the default.
+	LagLimitSeconds  float64 `json:"lag_limit_seconds"`
+	IsLagLimitRaised bool    `json:"lag_limit_raised,omitempty"`
 	// Termination is what the worker terminates: "tls", "ssh", or "tcp" with only accept_proxy. Such connections die with the gateway's
 	// machine.
 	Termination string `json:"termination,omitempty"`

@@ -157,6 +157,8 @@ func (s *Service) add(other Service) {
 	s.HalfOpen += other.HalfOpen
 	s.Queued += other.Queued
 	s.Frozen = s.Frozen || other.Frozen
+	s.LagLimitSeconds = max(s.LagLimitSeconds, other.LagLimitSeconds)
+	s.IsLagLimitRaised = s.IsLagLimitRaised || other.IsLagLimitRaised
 	s.Accepted += other.Accepted
 	s.BytesIn += other.BytesIn
 	s.BytesOut += other.BytesOut

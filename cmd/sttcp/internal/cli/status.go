@@ -6,6 +6,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -125,7 +126,15 @@ func printServices(w textWrapper, st admin.Status) {
 		if s.Queued > 0 {
 			fmt.Fprintf(w, "clients in the queue of %s: %d\n", s.Name, s.Queued)
 		}
+		if s.IsLagLimitRaised {
+			w.paragraph("  ", fmt.Sprintf("lag.limit of %s: %v, raised by a slow response", s.Name, lagLimitOf(s)))
+		}
 	}
+}
+
+// lagLimitOf returns the lag.limit in effect.
+func lagLimitOf(s status.Service) time.Duration {
+	return time.Duration(s.LagLimitSeconds * float64(time.Second)).Round(time.Millisecond)
 }
 
 // formatServersUp returns how many servers of a service are up, such as "1/2 up".

@@ -220,10 +220,10 @@ func printTraffic(w io.Writer, services []status.Service) {
 	var rows [][]any
 	for _, s := range services {
 		rows = append(rows, []any{
-			s.Name, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut), s.SavedRequests, s.FailedConnections,
+			s.Name, s.HalfOpen, s.Accepted, formatSize(s.BytesIn), formatSize(s.BytesOut), s.SavedRequests, s.FailedConnections, lagLimitOf(s),
 		})
 	}
-	table(w, "SERVICE|HALF OPEN|ACCEPTED|IN|OUT|SAVED|FAILED", rows)
+	table(w, "SERVICE|HALF OPEN|ACCEPTED|IN|OUT|SAVED|FAILED|LAG LIMIT", rows)
 }
 
 // printServers prints the result of the health checks in addition to the state, because a stale

@@ -146,7 +146,7 @@ INLINE bool may_fail_paws(const struct client *client, __u32 tsval)
 /* record_ambiguity records that the servers may have received different streams. One server may accept a segment that the other
  * server rejects for its window, acknowledgement number or timestamp, and two TCPs may keep different bytes of segments that
  * overlap. A client can exploit this to make either server appear hung. Loss and reordering look the same, so the segment is
- * forwarded, but the daemon does not judge a server by this connection (P10). A mere retransmission does not count, because
+ * forwarded, but this connection is no evidence of a hang (P10). A mere retransmission does not count, because
  * both servers have received its bytes before, and a hung server's delayed ACK causes one in most uploads. */
 FUNCTION record_ambiguity(struct conn *c, const struct step *s)
 {

@@ -94,9 +94,12 @@ INLINE void classify(const struct conn *c, struct step *s)
 	bool fills_gap = s->rx_plan.placement == PLACED_IN_ORDER;
 	/* A SYN proxy discards all data, including the PROXY header, until it has reached the server and opens its window. */
 	bool opens_window = leg->rcv_edge == leg->rcv_nxt && in->window;
+	/* Other new bytes are no sign of life, because the kernel of a hung program still sends what is in its buffer. */
+	bool ends_lag = leg->lag != LAG_NONE && s->now - leg->behind_at >= PROBE_EVERY;
 
 	found->accepted = found->from_server = 1;
 	found->is_new = seq_after(segment_end(in), leg->snd_nxt);
+	found->responds = found->is_new && in->len && (in->seq == c->client.turn || ends_lag);
 	found->is_probe = !has_content && has_probe_number(c, s);
 	found->is_duplicate = !has_content && in->ack == leg->rcv_nxt;
 	found->is_unsolicited = found->is_duplicate && !found->is_probe && !leg->awaited && !opens_window;

@@ -391,8 +391,8 @@ static __always_inline __u8 logged_reason(const struct step *s, __u32 l, __u8 wh
 	return why == LOST_SILENT && is_drained(s, l) ? LOST_DRAINED : why;
 }
 
-/* send_leg_events asks the daemon to check whether a server still listens and reports lost legs. It repeats the report of the
- * same loss at most once in REPORT_EVERY. The caller holds the entry's lock. */
+/* send_leg_events asks the daemon to check whether a server still listens and reports lost and late legs. It repeats the
+ * same report at most once in REPORT_EVERY. The caller holds the entry's lock. */
 #define REPORT_EVERY 1000 /* ms */
 __noinline int send_leg_events(const struct workspace *w, struct entry *e)
 {
@@ -404,17 +404,18 @@ __noinline int send_leg_events(const struct workspace *w, struct entry *e)
 		struct event event = new_event(w, e, EVENT_CHECK);
 		__u8 why = effects->lost[l];
 		__u8 logged = logged_reason(&w->step, l, why);
-		bool is_repeated = e->reported[l] == logged && w->now - e->reported_at[l] < REPORT_EVERY;
+		bool is_repeated = (!why || e->reported[l] == logged) && w->now - e->reported_at[l] < REPORT_EVERY;
 
 		event.leg = l;
 		if (has_bit(effects->check, l))
 			bpf_ringbuf_output(&events, &event, sizeof(event), wakeup_flags(has_difference(&e->conn)));
-		if (!why || is_repeated || has_no_leg(&e->conn))
+		if (!(why || has_bit(effects->late, l)) || is_repeated || has_no_leg(&e->conn))
 			continue;
 		event.why = why;
-		e->reported[l] = logged;
+		if (why)
+			e->reported[l] = logged;
 		e->reported_at[l] = w->now;
-		event.kind = EVENT_LOST;
+		event.kind = why ? EVENT_LOST : EVENT_LATE;
 		bpf_ringbuf_output(&events, &event, sizeof(event), wakeup_flags(e->stateful));
 	}
 	return 0;

@@ -168,8 +168,8 @@ func (t *Tee) mayRelease(in *Input) bool {
 		return t.elapsed(latest(in.at, latest(backup.readAt, backup.progressAt)), t.patienceBeforeEnd())
 	case t.differs && t.comparison != byTurns, reached && !t.differs:
 		return true
-	case reached && t.elapsed(backup.readAt, quiet):
-		return true // the terminal's longer output has ended too
+	case t.differs && t.backupEndsLike(in.seen) && t.elapsed(backup.readAt, quiet):
+		return true // the terminal's output is longer or shorter, and has ended too
 	case in.Closes && !t.terminal:
 		return false // a close would end the program; finish bounds the wait
 	}

@@ -1,8 +1,16 @@
 package tee
 
 import (
+	"bytes"
 	"hash/maphash"
 	"time"
+)
+
+const (
+	// recentLimit is how many of the latest bytes of an output the tee keeps for a terminal or shell.
+	recentLimit = 4 << 10
+	// endingLength is the number of last bytes, such as "$ " or ": ", by which the tee tells one kind of prompt from another.
+	endingLength = 2
 )
 
 // Stream is an output of a channel.
@@ -33,6 +41,10 @@ type output struct {
 	unordered uint64
 	held      OutputChunk // offered by the caller, but not consumed yet
 	drained   bool
+	// recent holds the bytes just before count, if keepsRecent is set. Checksums cannot tell whether a shorter output is different
+	// or only late, so without these bytes each shorter prompt would cost a wait of lag.limit.
+	recent      []byte
+	keepsRecent bool
 }
 
 // outputPosition identifies the output so far, by its length and checksum.
@@ -84,6 +96,9 @@ func (t *Tee) compare() {
 			goal = backup.paced[0].seen[s]
 		}
 		if missing := min(goal.count-out.count, int64(len(out.compared()))); missing > 0 {
+			if primary.outputs[s].contradicts(out.compared()[:missing], out.count+missing) {
+				t.recordDifference()
+			}
 			out.consume(int(missing))
 			backup.readAt = t.now
 			backup.progressAt = t.now
@@ -122,6 +137,20 @@ func (t *Tee) isBehind() bool {
 		backup.outputs[Stderr].count < primary.outputs[Stderr].count
 }
 
+// backupEndsLike reports whether each output of the backup has reached a position of the client, or ends with the same bytes.
+func (t *Tee) backupEndsLike(seen [Streams]outputPosition) bool {
+	primary, backup := t.roles()
+	for s, position := range seen {
+		out := &backup.outputs[s]
+		ending := lastBytes(primary.outputs[s].recentBefore(position.count), endingLength)
+		endsAlike := len(ending) == endingLength && bytes.HasSuffix(out.recent, ending)
+		if out.count < position.count && !endsAlike {
+			return false
+		}
+	}
+	return true
+}
+
 func (t *Tee) isWriting() bool { return t.writing[Stdout] || t.writing[Stderr] }
 
 func (l *leg) hasReached(goal [Streams]outputPosition) bool {
@@ -143,6 +172,19 @@ func (o *output) holds() bool { return len(o.held.Data) > 0 }
 
 func (o *output) position() outputPosition { return outputPosition{o.count, o.sum.Sum64()} }
 
+// recentBefore returns the recent bytes that precede an earlier count of this output.
+func (o *output) recentBefore(count int64) []byte {
+	return o.recent[:max(int64(len(o.recent))-(o.count-count), 0)]
+}
+
+// contradicts reports whether the recent bytes prove that this output has not had data just before count.
+func (o *output) contradicts(data []byte, count int64) bool {
+	own := o.recentBefore(count)
+	return !bytes.HasSuffix(own, lastBytes(data, len(own)))
+}
+
+func lastBytes(data []byte, limit int) []byte { return data[max(len(data)-limit, 0):] }
+
 // compared returns the bytes of the held piece that are compared.
 func (o *output) compared() []byte {
 	if o.held.Key != nil {
@@ -156,6 +198,9 @@ func (o *output) consume(n int) {
 	compared := o.compared()
 	_, _ = o.sum.Write(compared[:n]) // never fails
 	o.count += int64(n)
+	if o.keepsRecent {
+		o.recent = lastBytes(append(o.recent, lastBytes(compared[:n], recentLimit)...), recentLimit)
+	}
 	o.unordered += o.held.Unordered
 	if o.held.Key != nil || n == len(compared) {
 		o.held = OutputChunk{} // a part of a key remains only if the outputs differ

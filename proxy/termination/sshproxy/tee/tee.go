@@ -1,5 +1,5 @@
 // Package tee implements the rules for one SSH channel that runs on two servers. Both servers receive the client's input, and
-// the client receives the primary's output. The tee stores no output: it reads the backup's output only up to the primary's
+// the client receives the primary's output. The tee queues no output: it reads the backup's output only up to the primary's
 // position, and compares keyed checksums. A leg is the channel on one server.
 //
 // The tee never sends an EOF that the client has not sent, because a program would treat its truncated input as complete. The
@@ -155,15 +155,22 @@ func New(now time.Time, config Config) *Tee {
 
 // SetTerminal marks the channel as a terminal.
 func (t *Tee) SetTerminal() {
+	t.SetShell()
 	t.terminal = true
-	t.comparison = asDialogue
 	if t.hasTurns {
 		t.comparison = byTurns
 	}
 }
 
-// SetShell marks the channel as a shell without a terminal, whose input consists of commands.
-func (t *Tee) SetShell() { t.comparison = asDialogue }
+// SetShell marks the channel as a shell, whose input consists of commands.
+func (t *Tee) SetShell() {
+	t.comparison = asDialogue
+	for i := range t.legs {
+		for s := range Streams {
+			t.legs[i].outputs[s].keepsRecent = true
+		}
+	}
+}
 
 // SetFramed records that the input consists of requests with lengths, as in SFTP, so that the program can detect truncated
 // input.

@@ -219,3 +219,25 @@ func TestScripts(t *testing.T) {
 		return b.String()
 	})
 }
+
+// The tee keeps only the end of the client's output, and the backup's pieces begin before that end or within it.
+func TestBackupFarBehind(t *testing.T) {
+	var text strings.Builder
+	for i := range 5000 {
+		fmt.Fprint(&text, i)
+	}
+	listing := text.String()
+	for prompt, isTwin := range map[string]bool{"app10$": true, "app9$": false} {
+		f := newFixture()
+		for _, line := range []string{
+			"terminal", "s1 prints " + listing, "s1 prints app10$", "client types x",
+			"s2 prints " + listing[:99], "s2 prints " + listing[99:len(listing)-99], "s2 prints " + listing[len(listing)-99:] + prompt,
+		} {
+			f.do(line)
+			f.settle()
+		}
+		if gotInput := len(f.fed[1]) > 0; f.Live(1) != isTwin || gotInput != isTwin {
+			t.Errorf("after the prompt %s, the backup is live: %v, and has received %q", prompt, f.Live(1), f.fed[1])
+		}
+	}
+}

@@ -1,6 +1,7 @@
 package ftpproxy
 
 import (
+	cryptorand "crypto/rand"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -34,7 +35,7 @@ func (l *leg) needsFence(reply wire.Reply) bool {
 // readUpToFence returns the whole reply that begins with first. If the fence fails, first is still valid, and the session learns of
 // the connection's end at its next read, as if the server had closed the connection after its reply.
 func (l *leg) readUpToFence(first wire.Reply) wire.Reply {
-	fence := wire.Fence(rand.Uint64()) // this generator is unpredictable
+	fence := wire.Fence{Name: cryptorand.Text(), Changes: rand.Uint64()} // both generators are unpredictable
 	rest, err := l.control.reader.UpToFence(fence, func(line string) {
 		l.control.send(line)
 		_ = l.control.SetReadDeadline(time.Now().Add(l.service.LagLimit())) // it fails only if the socket is closed

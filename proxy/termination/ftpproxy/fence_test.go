@@ -4,11 +4,21 @@ import (
 	"fmt"
 	"net"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
+
+// missingFileReplies are the ways in which servers answer MDTM for a file that does not exist.
+var missingFileReplies = map[string]func(name string) string{
+	"named":            func(name string) string { return "550 " + name + ": No such file or directory" },
+	"named in 2 lines": func(name string) string { return "550-" + name + ": No such file or directory\r\n550 End" },
+	"nameless":         func(string) string { return "550 Could not get file modification time." },
+	"nameless 3 lines": func(string) string { return "550-No such file.\r\n Win32 error\r\n550 End" },
+	"unknown command":  func(string) string { return "502 Command not implemented." },
+}
 
 // Each reply has a name that ends it early. The further lines pass for the replies to PASV and STOR, or for a refusal.
 func TestNamesDoNotPassForReplies(t *testing.T) {
@@ -24,19 +34,23 @@ func TestNamesDoNotPassForReplies(t *testing.T) {
 			"facts":         {"MLST", "250", "250-Start of /d\n250 x\r\n" + forged + "\r\n250 End."},
 			"error":         {"SIZE l", "550", "550 /d\r\n" + forged + ": not a file"},
 			"write":         {"MKD l/e", "257", "257 \"/d\n" + forged + "/e\" created"},
+			"long facts":    {"MLST", "250", splitReply{"250-Start\r\n /" + strings.Repeat("d\n", 250) + "250 x", forged + "\r\n250 End."}},
 			"two segments":  {"PWD", "257", splitReply{"257 \"/" + strings.Repeat("d", 500), forged + "\""}},
 			"padded by CRs": {"PWD", "257", splitReply{"257 \"/" + strings.Repeat("\r", 500), forged + "\""}},
 		} {
-			t.Run(fmt.Sprintf("%s/%.3s", name, forged), func(t *testing.T) {
-				u := newFixture(t).logIn()
-				u.servers[0].faults.Store(wire.ParseCommand(c.command).Verb, c.reply)
-				reply := u.talk(c.command, c.code)
-				if lines := strings.Split(forged, "\r\n"); !strings.Contains(string(reply), lines[len(lines)-1]) {
-					t.Fatalf("the client has received only %.99q", reply)
-				}
-				u.store("abc")
-				u.check("abc", 0, 1)
-			})
+			for style, noSuchFile := range missingFileReplies {
+				t.Run(fmt.Sprintf("%s/%.3s/%s", name, forged, style), func(t *testing.T) {
+					u := newFixture(t).logIn()
+					u.atBoth("MDTM", noSuchFile)
+					u.servers[0].faults.Store(wire.ParseCommand(c.command).Verb, c.reply)
+					reply := u.talk(c.command, c.code)
+					if lines := strings.Split(forged, "\r\n"); !strings.Contains(string(reply), lines[len(lines)-1]) {
+						t.Fatalf("the client has received only %.99q", reply)
+					}
+					u.store("abc")
+					u.check("abc", 0, 1)
+				})
+			}
 		}
 	}
 }
@@ -80,6 +94,33 @@ func TestOrdinaryRepliesNeedNoFence(t *testing.T) {
 	u.talk("MLST f", "250", "CWD d", "250")
 	u.store("abc")
 	u.check("abc", 0, 1)
+}
+
+// A long reply arrives unchanged. Only a server that does not repeat the name of a missing file needs the slow fence.
+func TestLongPaths(t *testing.T) {
+	for style, noSuchFile := range missingFileReplies {
+		t.Run(style, func(t *testing.T) {
+			u := newFixture(t).logIn()
+			u.atBoth("MDTM", noSuchFile)
+			var hasFence atomic.Bool
+			u.atBoth("SYST", func() { hasFence.Store(true) })
+			path := strings.Repeat("/folder", 100)
+			for _, c := range []struct{ verb, reply string }{
+				{"MLST", "250-Start of list for " + path + "\r\n type=file;size=3; " + path + "\r\n250 End of list"},
+				{"SIZE", "550 " + path + ": not a regular file"},
+				{"STAT", "213-Status of " + path + ":\r\n -rw-r--r-- f\r\n213 End of status"},
+			} {
+				u.atBoth(c.verb, c.reply)
+				if got := u.talk(c.verb+" "+path, c.reply[:3]); string(got) != c.reply {
+					t.Errorf("the reply to %s is %q", c.verb, got)
+				}
+			}
+			if isNamed := strings.HasPrefix(style, "named"); hasFence.Load() == isNamed {
+				t.Errorf("the server has received a fence: %v", hasFence.Load())
+			}
+			u.talk("PWD", "257")
+		})
+	}
 }
 
 func TestServerThatRefusesTheFenceGetsNewLeg(t *testing.T) {

@@ -6,19 +6,24 @@ import (
 	"strings"
 )
 
-// fenceLength is the number of commands in a Fence: the first command, and one for each bit.
-const fenceLength = 1 + 64
+// fenceLength is the number of commands in a Fence: MDTM, the first NOOP, and one for each bit.
+const fenceLength = 2 + 64
 
-// Fence is a random sequence of NOOP and SYST. No user can predict the reply codes, so these replies mark the true end of the
-// reply before them. A bit is set where a command differs from the previous command. It therefore does not matter which codes a
-// server uses, or whether it refuses one of the two commands.
-type Fence uint64
+// Fence is a series of commands whose replies no user can predict, so they mark the true end of the reply before them. Both
+// fields must be random, and must not be used again.
+type Fence struct {
+	// Name is a missing file, which the first command asks about. If the server repeats the name, no other command is needed.
+	Name string
+	// Changes describes a sequence of NOOP and SYST. A bit is set where a command differs from the previous command. It therefore
+	// does not matter which codes a server uses, or whether it refuses one of the two commands.
+	Changes uint64
+}
 
 func (f Fence) commands() []string {
 	command, other := "NOOP", "SYST"
-	lines := []string{command}
-	for bit := Fence(1) << 63; bit != 0; bit >>= 1 {
-		if f&bit != 0 {
+	lines := []string{"MDTM /" + f.Name, command} // the path is absolute, so that the reply cannot contain a user's folder
+	for bit := uint64(1) << 63; bit != 0; bit >>= 1 {
+		if f.Changes&bit != 0 {
 			command, other = other, command
 		}
 		lines = append(lines, command)
@@ -44,8 +49,9 @@ func (r *Reader) UpToFence(fence Fence, send func(line string)) (string, error) 
 	sendNext()
 	var (
 		text, code []byte
-		seen       Fence
-		starts     []int // offsets of the most recent lines that match lastLine
+		changes    uint64
+		starts     []int // offsets of the most recent replies
+		end        int   // offset after the latest reply
 	)
 	for len(text) < longestReply {
 		start := len(text)
@@ -57,18 +63,32 @@ func (r *Reader) UpToFence(fence Fence, send func(line string)) (string, error) 
 		if !lastLine.Match(line) {
 			continue
 		}
-		seen <<= 1
+		changes <<= 1
 		if !bytes.Equal(line[:codeLength], code) {
-			seen |= 1
+			changes |= 1
 		}
 		code = line[:codeLength]
-		starts = append(starts[max(len(starts)+1-fenceLength, 0):], start)
-		if seen == fence && len(starts) == fenceLength {
+		starts = append(starts[max(len(starts)+1-fenceLength, 0):], end+lengthBeforeReply(text[end:start], code))
+		end = len(text)
+		// After a forged reply, the name comes too late, because further commands are already in flight.
+		isNamedAtOnce := len(starts) == 1 && bytes.Contains(text, []byte(fence.Name))
+		if isNamedAtOnce || changes == fence.Changes && len(starts) == fenceLength {
 			return string(text[:starts[0]]), nil
 		}
 		sendNext()
 	}
 	return string(text), errLongReply
+}
+
+// lengthBeforeReply returns how many bytes of lines precede the first line of a reply with this code and several lines.
+func lengthBeforeReply(lines, code []byte) (length int) {
+	for line := range bytes.Lines(lines) {
+		if bytes.HasPrefix(line, []byte(string(code)+"-")) {
+			break
+		}
+		length += len(line)
+	}
+	return length
 }
 
 // Extend returns the reply extended by the text that followed its apparent end. It indents the lines at which a client would

@@ -66,15 +66,17 @@ func TestReplies(t *testing.T) {
 	}
 }
 
+var testFence = Fence{Name: "Q7ZK3M5XW2RB6TJD4HNC", Changes: 0x9e3779b97f4a7c15}
+
 // A simple server reads one command at a time, and discards whatever has arrived with that command.
 func TestFenceIsNotPipelined(t *testing.T) {
 	var replies bytes.Buffer
 	r := NewReader(&replies)
-	rest, err := r.UpToFence(0x9e3779b97f4a7c15, func(line string) {
+	rest, err := r.UpToFence(testFence, func(line string) {
 		if replies.Len() > 0 || r.HasMore() {
 			t.Fatal("a command does not wait for the previous reply")
 		}
-		replies.WriteString(map[string]string{"NOOP": "200 OK\r\n", "SYST": "215 UNIX\r\n"}[line])
+		replies.WriteString(map[string]string{"MDTM": "550 No.\r\n", "NOOP": "200 OK\r\n", "SYST": "215 UNIX\r\n"}[line[:4]])
 	})
 	if rest != "" || err != nil {
 		t.Errorf("%q (%v) precedes the fence", rest, err)
@@ -83,18 +85,32 @@ func TestFenceIsNotPipelined(t *testing.T) {
 
 // FuzzFence checks that no text gets past a fence, and that the client receives the text as one reply.
 func FuzzFence(f *testing.F) {
-	const fence Fence = 0x9e3779b97f4a7c15
-	answer := func(fence Fence) string {
-		return strings.NewReplacer("NOOP", "200 OK", "SYST", "215 UNIX").Replace(strings.Join(fence.commands(), "\r\n"))
+	answer := strings.NewReplacer("NOOP", "200 OK", "SYST", "215 UNIX", "MDTM", "550").Replace
+	guess := Fence{Name: "guess", Changes: testFence.Changes ^ 1}
+	for _, rest := range []string{
+		"", "213\r\n227 a\n213 End.", "200 OK\r\n215 UNIX", `b" is the directory`, "550 a", "a\n550-b",
+		answer(strings.Join(guess.commands(), "\r\n")),
+	} {
+		f.Add(rest, false)
+		f.Add(rest, true)
 	}
-	for _, rest := range []string{"", "213\r\n227 a\n213 End.", "200 OK\r\n215 UNIX", `b" is the directory`, answer(fence ^ 1)} {
-		f.Add(rest)
-	}
-	f.Fuzz(func(t *testing.T, rest string) {
+	f.Fuzz(func(t *testing.T, rest string, repeatsName bool) {
+		if strings.Contains(rest, testFence.Name) {
+			t.Skip("no user knows the name")
+		}
 		rest += "\r\n"
-		r := NewReader(strings.NewReader(rest + answer(fence) + "\r\n250 Next.\r\n"))
-		got, err := r.UpToFence(fence, func(string) {})
-		if next, _ := r.Reply(); got != rest || err != nil || next != "250 Next." {
+		replies := bytes.NewBufferString(rest)
+		r := NewReader(replies)
+		got, err := r.UpToFence(testFence, func(line string) {
+			if !repeatsName {
+				line = line[:4]
+			}
+			replies.WriteString(answer(line) + "\r\n")
+		})
+		replies.WriteString("250 Next.\r\n")
+		lost, isPrefix := strings.CutPrefix(rest, got)
+		isWhole := isPrefix && (lost == "" || strings.HasPrefix(lost, "550-")) // such lines pass for a part of the reply to MDTM
+		if next, _ := r.Reply(); !isWhole || err != nil || next != "250 Next." {
 			t.Fatalf("%q (%v) precedes the fence, and %q follows it", got, err, next)
 		}
 		for _, first := range []Reply{"213", "213 a", "213-a\r\n213 b"} {

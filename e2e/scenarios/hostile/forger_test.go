@@ -57,6 +57,8 @@ type segment struct {
 	payload  []byte
 	ttl      uint8
 	checksum checksum
+
+	claimsRaisedTTL bool // it has the reserved bit with which a gateway marks a packet whose TTL it has raised
 }
 
 const (
@@ -83,6 +85,9 @@ func (f *forger) send(s segment) {
 	ip := f.header(layers.IPProtocolTCP, s.ttl)
 	f.w.Must(s.SetNetworkLayerForChecksum(ip))
 	packet := f.serialize(ip, &s.TCP, gopacket.Payload(s.payload))
+	if s.claimsRaisedTTL {
+		markAsRaised(packet)
+	}
 	switch s.checksum {
 	case correct:
 	case wrong:
@@ -92,6 +97,13 @@ func (f *forger) send(s segment) {
 		binary.BigEndian.PutUint16(packet[checksumAt:], ^relay.Checksum(append(pseudo, packet[addressesAt:ipLength]...)))
 	}
 	f.transmit(packet)
+}
+
+// markAsRaised sets the first reserved bit of the TCP header, and corrects the checksum (RFC 1624).
+func markAsRaised(packet []byte) {
+	const reservedAt, checksumAt, raised = ipLength + 12, ipLength + 16, 0x08
+	packet[reservedAt] |= raised
+	binary.BigEndian.PutUint16(packet[checksumAt:], relay.Checksum([]byte{^packet[checksumAt], ^packet[checksumAt+1], raised, 0}))
 }
 
 // forgedConn has the numbers of a connection whose SYN the gateway has answered.

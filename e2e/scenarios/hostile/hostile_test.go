@@ -171,6 +171,7 @@ func (fi *fixture) attack(r *rand.Rand) {
 			s.Seq, s.Ack = c.first-uint32(len(s.payload)), c.expected-uint32(len(s.payload))
 		}
 		s.ttl, s.checksum = anyTTL(r), oneOf(r, correct, correct, correct, wrong, pseudoHeader)
+		s.claimsRaisedTTL = r.IntN(8) == 0
 		fi.send(s)
 		end = s.Seq + uint32(len(s.payload))
 	}
@@ -278,13 +279,13 @@ func TestTTLOfRefusal(t *testing.T) {
 	}
 }
 
-// A SYN with any usual TTL reaches a server behind a router. But a SYN that has passed many gateways is refused.
+// A SYN with any TTL reaches a server behind a router.
 func TestTTLOfSYN(t *testing.T) {
 	t.Parallel()
 	fi := newFixture(t)
-	for ttl, want := range map[uint8]bool{1: true, 2: true, 64: true, 128: true, 160: false, 200: true, 255: true} {
-		if _, isAccepted := fi.open(echoPort, 1, ttl); isAccepted != want {
-			t.Errorf("a SYN with a TTL of %d is accepted: %v", ttl, isAccepted)
+	for _, ttl := range []uint8{1, 2, 32, 33, 64, 128, 129, 160, 200, 255} {
+		if _, isAccepted := fi.open(echoPort, 1, ttl); !isAccepted {
+			t.Errorf("a SYN with a TTL of %d is refused", ttl)
 		}
 	}
 }

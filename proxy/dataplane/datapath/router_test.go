@@ -167,14 +167,11 @@ func TestRouterCountsDrops(t *testing.T) {
 	t.Parallel()
 	const service = 1 // for IPv6
 	for reason, cause := range map[string]func(*testing.T, *lab, *Datapath, net.Conn){
-		"expired": func(t *testing.T, l *lab, _ *Datapath, _ net.Conn) {
-			l.client.run(t, "sysctl -w net.ipv4.ip_default_ttl=160")
-			l.client.do(t, func() error {
-				if _, err := net.Dial("tcp", netip.AddrPortFrom(vip4, port).String()); !errors.Is(err, unix.ECONNREFUSED) {
-					return fmt.Errorf("a SYN that seems to circulate has the result %w", err)
-				}
-				return nil
-			})
+		"expired": func(t *testing.T, l *lab, d *Datapath, _ net.Conn) {
+			const ttlAt, reservedAt, raised = 8, 46, 0x08
+			frame := strayFrame(0, func(ip []byte) { ip[ttlAt] = 32 })
+			frame[reservedAt] |= raised
+			l.runPlane(t, d, frame)
 		},
 		"moving": func(_ *testing.T, _ *lab, d *Datapath, _ net.Conn) { d.Roles.Pause(service, math.MaxInt64) },
 		"no_lease": func(t *testing.T, _ *lab, d *Datapath, _ net.Conn) {

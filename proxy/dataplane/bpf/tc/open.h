@@ -632,7 +632,7 @@ static __noinline struct entry *new_connection(struct __sk_buff *skb, struct wor
 		service = admitted_service(skb, w, set, action);
 	if (!service)
 		return 0;
-	w->refusal = has_looped(&w->packet) ? DROP_EXPIRED : pick_legs(w, service, set);
+	w->refusal = pick_legs(w, service, set);
 	e = w->refusal ? 0 : open_connection(skb, w, service, set);
 	if (!e) {
 		drop_packet(w->refusal);

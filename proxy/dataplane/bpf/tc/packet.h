@@ -64,9 +64,9 @@ struct packet {
 	__u32 ip_len; /* length of the IP header: 20 or 40 */
 	__u32 tcp_len;
 	__u32 payload;
-	__u8 hops;    /* TTL or hop limit of the packet that is sent */
-	__u8 padding; /* aligns the following IP header to 4 bytes */
-	struct ethhdr eth;
+	__u8 hops;         /* TTL or hop limit of the packets that are made from this one; 0: it has expired */
+	__u8 is_raised;    /* these packets have TTL_RAISED */
+	struct ethhdr eth; /* its offset aligns the following IP header to 4 bytes */
 	union {
 		struct iphdr ip4;
 		struct ipv6hdr ip6;
@@ -237,6 +237,31 @@ static __always_inline int read_tcp(struct __sk_buff *skb, struct packet *p, str
 /* belongs_to_vlan reports whether a frame has the tag of a VLAN. A tag with the ID 0 only carries a priority (IEEE 802.1Q). */
 static __always_inline bool belongs_to_vlan(const struct __sk_buff *skb) { return skb->vlan_present && skb->vlan_tci & VLAN_ID; }
 
+#define HOPS 64               /* the TTL of the data plane's own packets, and the value to which a low TTL is raised */
+#define LOW_HOPS 32           /* a TTL up to this one is low */
+#define TTL_RAISED 0x08000000 /* the first reserved bit in the fourth word of a TCP header; receivers ignore it (RFC 9293, 3.1) */
+
+static __always_inline __u8 hops_left(const struct packet *p)
+{
+	return p->ip_len == sizeof(p->ip4) ? p->ip4.ttl : p->ip6.hop_limit;
+}
+
+/* count_hop chooses the TTL of the segments that are made from a packet. It decrements the TTL as a router does, but raises a low
+ * one. Otherwise a client could send a packet that the gateway acts on, but that expires before a server receives it.
+ *
+ * A TTL is raised only once, or a routing loop would never end. No TTL tells a looping packet from a client's, so the packet
+ * carries TTL_RAISED from then on, also through other gateways. A client that sets this bit only loses its own packets. */
+static __always_inline void count_hop(struct packet *p)
+{
+	bool was_raised = p->tcp[3] & bpf_htonl(TTL_RAISED), is_low = hops_left(p) <= LOW_HOPS;
+
+	p->is_raised = was_raised || is_low;
+	if (is_low)
+		p->hops = was_raised ? 0 : HOPS;
+	else
+		p->hops = hops_left(p) - 1;
+}
+
 enum { OTHER, TCP, FRAGMENT, MALFORMED };
 
 /* read_packet reads the headers. It returns TCP if the packet is complete and has no IP options
@@ -280,12 +305,8 @@ __noinline int read_packet(struct __sk_buff *skb, struct packet *p, struct segme
 		total = skb->len - p->link;
 	if (total < p->ip_len + 20 || p->link + total > skb->len || read_tcp(skb, p, in, total - p->ip_len))
 		return MALFORMED;
+	count_hop(p);
 	return TCP;
-}
-
-static __always_inline __u8 hops_left(const struct packet *p)
-{
-	return p->ip_len == sizeof(p->ip4) ? p->ip4.ttl : p->ip6.hop_limit;
 }
 
 /* ---- writing ---- */
@@ -338,7 +359,7 @@ static __always_inline __u32 compose_tcp_header(struct packet *p, const struct s
 		for (int i = 0; i < TCP_WORDS_MAX - TCP_WORDS; i++)
 			if (words < room)
 				words = put_word(p, words, bpf_htonl(OPTION_WORD(KIND_NOP, KIND_NOP, KIND_NOP, KIND_NOP)));
-	p->next[3] = bpf_htonl(words << 28 | (__u32)out->flags << 16 | out->window);
+	p->next[3] = bpf_htonl(words << 28 | (p->is_raised ? TTL_RAISED : 0) | (__u32)out->flags << 16 | out->window);
 	return words;
 }
 

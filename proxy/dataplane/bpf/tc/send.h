@@ -12,29 +12,6 @@
 #define LOOPBACK 1    /* index of lo in every network namespace */
 #define NO_CLAMP 0xffff
 
-/* Each packet leaves with a TTL of at least HOPS. If a low TTL were kept, a client could send a packet that the gateway acts on,
- * but that expires before a server receives it. A higher TTL is decremented, as TTL security needs it (RFC 5082).
- *
- * Two gateways that are each other's servers would then pass a SYN around forever. A SYN therefore leaves with SYN_HOPS, and a
- * TTL that derives from SYN_HOPS is decremented. No common initial TTL leads to a value between HIGHEST_USUAL_HOPS and
- * LOOPED_HOPS. */
-#define HOPS 64
-#define SYN_HOPS 255
-#define LOOPED_HOPS 160
-#define HIGHEST_USUAL_HOPS 128
-
-static __always_inline __u8 hops_of_syn(const struct packet *p)
-{
-	return hops_left(p) > HIGHEST_USUAL_HOPS ? hops_left(p) - 1 : SYN_HOPS;
-}
-
-static __always_inline __u8 hops_of_segment(const struct packet *p) { return hops_left(p) > HOPS ? hops_left(p) - 1 : HOPS; }
-
-static __always_inline bool has_looped(const struct packet *p)
-{
-	return hops_left(p) > HIGHEST_USUAL_HOPS && hops_left(p) <= LOOPED_HOPS;
-}
-
 /* The words of skb->cb in a copy for cut(). The kernel copies them to each segment. */
 enum {
 	CB_END,       /* the sequence number at which the payload must end */
@@ -129,8 +106,6 @@ struct workspace {
 	__u8 renewed;        /* send_to() has looked up a next hop, which must be stored */
 	__u8 keeps_lock;     /* the entry stays locked until the payload for the client has left */
 	__u8 too_narrow;     /* the end whose route's MTU is too small for the packet, or ENDS */
-	__u8 syn_hops;       /* TTL of a SYN to a server */
-	__u8 hops;           /* TTL of any other segment */
 	__u8 rejected;       /* the packet belongs to no connection, and the data plane must send a RST */
 	__u8 waits;          /* the packet must go to the queue that `waiter` names */
 	__u8 header_len;     /* length of the PROXY header */
@@ -339,7 +314,6 @@ __noinline int send_to(struct __sk_buff *skb, struct workspace *w, __u32 i, int 
 	if (made || out->flags & TCP_RST) /* a firewall could drop a RST for a field of the client's IP header */
 		new_ip(&w->packet, ip4);
 	w->packet.own_len = has_bit(w->step.effects.headers, i) ? w->header_len : 0;
-	w->packet.hops = is_syn(out) ? w->syn_hops : w->hops;
 	__builtin_memcpy(w->packet.eth.h_dest, hop->dst, 6);
 	__builtin_memcpy(w->packet.eth.h_source, hop->src, 6);
 	w->packet.eth.h_proto = ip4 ? bpf_htons(ETH_P_IP) : bpf_htons(ETH_P_IPV6);
@@ -419,8 +393,6 @@ static __always_inline int send_all(struct __sk_buff *skb, struct workspace *w)
 	__u32 order[ENDS] = {CLIENT, leg, !leg}, left = w->step.effects.send & 7;
 	int action = TC_ACT_SHOT;
 
-	w->syn_hops = hops_of_syn(&w->packet);
-	w->hops = w->from == DAEMON ? HOPS : hops_of_segment(&w->packet);
 	add_link_header(skb, &w->packet);
 	for (int bare = 0; bare < 2; bare++)
 		for (int n = 0; n < ENDS; n++) {

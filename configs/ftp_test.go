@@ -91,6 +91,7 @@ func TestWriteFTPService(t *testing.T) {
 	}
 	before, _, _ := strings.Cut(base, "      - name: web")
 	read := parse(t, before+"      "+strings.ReplaceAll(out.String(), "\n", "\n      "))
+	read.VirtualIPs[0].Services[0].Lag.IsFixed = false // the output has the key lag.limit
 	equal(t, "services", read.VirtualIPs[0].Services, c.VirtualIPs[0].Services)
 }
 

@@ -31,7 +31,7 @@ EXPERIMENTS := $(addprefix sttcp/e2e/,parity grayfailures consistency configedit
 # These packages have no goroutines, so they gain nothing from the race detector.
 SEQUENTIAL := $(addprefix sttcp/,e2e/repository takeover/statefile $(addprefix cluster/,election lease insync role) \
                 $(addprefix cmd/sttcp/internal/,doctor explain node/runstate node/reload) \
-                $(addprefix proxy/,types/conn dataplane/ipsec dataplane/route servers servers/balance servers/queue protocol \
+                $(addprefix proxy/,types/conn dataplane/ipsec dataplane/route servers servers/balance servers/hang servers/queue protocol \
                   $(addprefix protocol/,codec session starttls) \
                   $(addprefix streams/,compare order join/follow join/meter join/pool join/resume) \
                   $(addprefix termination/,keys sshproxy/rsync sshproxy/sftp sshproxy/tee ftpproxy/mirror ftpproxy/wire)))

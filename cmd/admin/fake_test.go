@@ -55,7 +55,8 @@ func (f *fake) Status() Status {
 		Nodes:      []cluster.Node{{Name: "g1", Role: "gateway", Alive: true, Version: "v1.2.3", ConfigMatches: true, Self: true, Connected: true}},
 		Services: []status.Service{{
 			Name: "web", VirtualIP: "front", Connections: 3, ProtectedConnections: 2, HalfOpen: 1, Frozen: f.frozen, Accepted: 9,
-			BytesIn: 10, BytesOut: 20, Ended: map[string]uint64{"client_closed": 6}, Unprotected: "s2 is down", Help: "start it",
+			LagLimitSeconds: 2,
+			BytesIn:         10, BytesOut: 20, Ended: map[string]uint64{"client_closed": 6}, Unprotected: "s2 is down", Help: "start it",
 		}},
 		Servers:  f.list(),
 		Plane:    &datapath.Counters{Packets: 1, Switches: 2, Dropped: map[string]uint64{"no_connection": 3}},

@@ -381,9 +381,11 @@ virtual_ips:  # (none)
         # Example: lag: {limit: 5s}
         lag:
 
-          # With two legs, if one server makes no progress for this long while the other server does, the connection continues
-          # without the slow server. For HTTP with one leg, this is how long a request keeps waiting at a server that fails its
-          # health checks, but may only be busy.
+          # With two legs, this is how long a client waits for one of its servers. After that, a backup loses its leg. A primary is
+          # replaced if it [hangs](reference/health.md#find-a-program-that-hangs), or after 16 times as long. Unless you write this
+          # key, slow responses lengthen the wait for a primary that shows no sign of life, up to 30 s.
+          # For HTTP with one leg, this is how long a request keeps waiting at a server that fails its health checks, but may only
+          # be busy.
           # Default: `2s`; `10s` in a stateful service, and for FTP and HL7; `30s` for HTTP with one leg, unless `session` switches retries off
           # Example: lag: {limit: 5s}
           limit: 2s  # (default)
@@ -556,7 +558,7 @@ virtual_ips:  # (none)
 
           # The gateway keeps two idle connections to each server of a stateful service, because their closing reveals a restart. Switch
           # that off for a server that accepts only one connection at a time. A quick restart can then go unnoticed, unless
-          # `health.expect` captures the server's identity.
+          # `health.expect` captures the server's identity. The gateway then also opens no connection to ask whether the server hangs.
           # Example: stateful: true, health: {watch: false}
           watch: true  # (default)
 

@@ -53,12 +53,6 @@ var excuses = []knownLimit{
 	{"If a stateful backup's handler ends before it has all of the client's bytes", ofLoss, func(r *record, p *pair) bool {
 		return r.hasBackupEnded(p) && p.gateway.end == byRST && p.gateway.bytes == p.direct.bytes && p.direct.end == byFIN
 	}, never},
-	{"If a stateful backup resets a connection while the primary hangs", slices.Concat(ofLoss, ofDivergence), func(r *record, _ *pair) bool {
-		isRefused := func(p *pair) bool { return p.mayBeRefused(p.lastMove(p.gateway)) }
-		primaryHangs := r.event.name == hang && r.event.strikes(primaryHost)
-		isStaleAfterRefusal := r.isStale(backupHost) && slices.ContainsFunc(r.pairs, isRefused)
-		return r.service.mode == configs.ModeStateful && primaryHangs && isStaleAfterRefusal
-	}, waitsDirectlyToo},
 	{"With one leg, a write in flight fails with its server", ofLoss, func(r *record, p *pair) bool {
 		return r.losesOnlyLeg(p) && r.isStruckWhile(p, func(m move) bool { return m.isWriting })
 	}, waitsDirectlyToo},
@@ -154,11 +148,6 @@ func awaitsOnlyClose(_ *record, p *pair) bool { return p.lastMove(p.gateway).ver
 // lacksOnlyFIN reports whether the client has all bytes of the responses, and reads until the end.
 func (p *pair) lacksOnlyFIN() bool {
 	return p.lastMove(p.gateway).verb.isAmong(await, halfClose) && p.gateway.bytes == p.direct.bytes
-}
-
-// isStale reports whether the log says that a server has become stale.
-func (r *record) isStale(server string) bool {
-	return slices.ContainsFunc(r.log, func(line logLine) bool { return line.field("server") == server && line.field("to") == "stale" })
 }
 
 // hasGapsAt reports whether a server's cable loses or reorders packets.

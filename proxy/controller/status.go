@@ -22,7 +22,7 @@ func (c *Controller) Reporter() *status.Reporter {
 	return status.NewReporter(status.ReporterInputs{
 		ConnSources: c.source,
 		States:      c.services.latest,
-		LagLimit:    func(s *catalog.Service) time.Duration { return c.services.withID(s.ID).health.LagLimit() },
+		LagLimit:    func(s *catalog.Service) time.Duration { return c.services.withID(s.ID).health.Hangs.Limit() },
 		IsHealthy: func(s *catalog.Service, server int) bool {
 			return !c.services.withID(s.ID).health.IsDown(server)
 		},

@@ -35,6 +35,10 @@ func TestEncoding(t *testing.T) {
 	if got, err := Decode([]byte(ofLaterBuild.Replace(good))); err != nil || !reflect.DeepEqual(got, m) {
 		t.Errorf("with unknown fields: %+v, %v", got, err)
 	}
+	m.Groups[0].Servers[1].Programs[0].Down = Hanging
+	if got, err := Decode([]byte(strings.Replace(good, `"down":"silent"`, `"down":"hangs","hangs":true`, 1))); err != nil || !reflect.DeepEqual(got, m) {
+		t.Errorf("with a hung server of version 0.4: %+v, %v", got, err)
+	}
 	for name, bad := range map[string]string{
 		"cut":                 good[:len(good)-1],
 		"more":                good + "{}",

@@ -39,6 +39,8 @@ type script struct {
 	fault *rig.Fault
 	at    int64
 	stall bool
+
+	isStuck bool // only the handler hangs, so a primary gets 16 times lag.limit
 }
 
 // either runs a fault for the primary and for the backup.
@@ -48,10 +50,10 @@ var either = []string{"primary", "backup"}
 var closing = []script{
 	{name: "closes early", who: either, says: "@VICTIM cut fin OFFSET" + aStream, gets: fullStream},
 	{name: "resets", who: either, says: "@VICTIM cut rst OFFSET" + aStream, gets: fullStream},
-	{name: "answers, then hangs", who: either, says: "@VICTIM cut hang OFFSET" + aStream, gets: fullStream},
-	{name: "never answers", who: either, says: "@VICTIM silent" + aStream, gets: fullStream},
-	{name: "reads, never answers", who: either, says: "@VICTIM silent\nrecv 3000000", up: 3000000, gets: hashed},
-	{name: "stops reading", who: either, says: "@VICTIM end hang\nrecv 20000000", up: 20000000, gets: hashed},
+	{name: "answers, then hangs", who: either, isStuck: true, says: "@VICTIM cut hang OFFSET" + aStream, gets: fullStream},
+	{name: "never answers", who: either, isStuck: true, says: "@VICTIM silent" + aStream, gets: fullStream},
+	{name: "reads, never answers", who: either, isStuck: true, says: "@VICTIM silent\nrecv 3000000", up: 3000000, gets: hashed},
+	{name: "stops reading", who: either, isStuck: true, says: "@VICTIM end hang\nrecv 20000000", up: 20000000, gets: hashed},
 	{name: "both close alike", says: "cut fin 700000" + aStream, gets: beginning(700000), over: "fin"},
 	{name: "both reset alike", says: "cut rst 700000" + aStream, gets: beginning(700000), over: "rst"},
 	{name: "idle time-outs apart", who: either, says: "@VICTIM idle 500ms\n@OTHER idle 1500ms\nsay hi", gets: word("hi"), over: "fin"},
@@ -173,8 +175,11 @@ func runCases(t *testing.T, list []*faultCase) {
 	for i, f := range list {
 		f.World, f.port = w, firstPort+i
 		at := []string{fmt.Sprintf("s1:%d", sharedPort), fmt.Sprintf("s2:%d", sharedPort)}
-		services = append(services, rig.Service{Name: f.title(), Ports: fmt.Sprint(f.port), Servers: at,
-			Extra: "health: {interval: 500ms}"})
+		keys := "health: {interval: 500ms}"
+		if f.isStuck && f.role == "primary" {
+			keys += "\nlag: {limit: 500ms}"
+		}
+		services = append(services, rig.Service{Name: f.title(), Ports: fmt.Sprint(f.port), Servers: at, Extra: keys})
 	}
 	w.MustStart(rig.Config{Services: services})
 	results := runAll(w.Ctx, list)

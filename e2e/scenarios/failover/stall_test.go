@@ -7,7 +7,6 @@ import (
 	"testing"
 	"time"
 
-	"sttcp/cmd/admin"
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/e2e/harness/rig"
@@ -144,20 +143,4 @@ func stallBoth(c *rig.Conn, long time.Duration) error {
 		return fmt.Errorf("after %v of silence: %w", long, err)
 	}
 	return <-sent
-}
-
-// TestPrimaryPausesInDownload checks that the backup continues a download before the data plane gives up a primary that
-// pauses. The connection keeps both servers.
-func TestPrimaryPausesInDownload(t *testing.T) {
-	t.Parallel()
-	w := world.New(t, lab.Options{})
-	w.Serve(world.TestServer(9000))
-	w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "9000", Extra: "lag: {limit: 4s}"}}})
-	c, want := w.Dial(lab.VIP4, 9000), content.Content{Seed: 1, Size: 1 << 20}
-	w.Must(c.Send("@s1 cut hang %d\nsend %d 0s %d", want.Size/2, want.Size, want.Seed))
-	w.Must(want.Check(io.LimitReader(c.Reader, want.Size)))
-	list, err := w.Gateway.Admin.Connections(w.Ctx, admin.ConnFilter{Server: "s1"})
-	if w.Must(err); len(list.Connections) != 1 || list.Connections[0].Primary != "s2" {
-		t.Errorf("connections with a leg at s1: %+v, want one whose primary is s2", list.Connections)
-	}
 }

@@ -19,26 +19,29 @@ type replacedLegs struct {
 // end before or after its client's connection.
 func (o *Observer) LegEnded(c conn.Conn, leg conn.Leg) {
 	if !c.IsDirect {
-		o.keepPrevLeg(c.ID, leg)
+		o.prev.keep(c.ID, leg)
 	} else if s := o.byDirect[c.Service]; s != nil {
 		o.ends.AddDirect(s.Latest(), c, leg)
 	}
 }
 
-func (o *Observer) keepPrevLeg(id conn.ID, leg conn.Leg) {
-	legs := slices.DeleteFunc(o.takePrevLegs(id), func(prev conn.Leg) bool {
+// prevLegTable holds the replaced legs of open connections, by slot.
+type prevLegTable map[uint32]replacedLegs
+
+func (t prevLegTable) keep(id conn.ID, leg conn.Leg) {
+	legs := slices.DeleteFunc(t.take(id), func(prev conn.Leg) bool {
 		return prev.Server == leg.Server && prev.Source == leg.Source && prev.Lost == leg.Lost
 	})
 	if len(legs) == maxPrevLegs {
 		legs = slices.Delete(legs, 0, 1)
 	}
-	o.prev[id.Slot] = replacedLegs{id, append(legs, leg)}
+	t[id.Slot] = replacedLegs{id, append(legs, leg)}
 }
 
-// takePrevLegs returns the previous legs of a connection and forgets them.
-func (o *Observer) takePrevLegs(id conn.ID) []conn.Leg {
-	prev := o.prev[id.Slot]
-	delete(o.prev, id.Slot)
+// take returns the previous legs of a connection and forgets them.
+func (t prevLegTable) take(id conn.ID) []conn.Leg {
+	prev := t[id.Slot]
+	delete(t, id.Slot)
 	if prev.id != id {
 		return nil
 	}

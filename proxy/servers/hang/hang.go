@@ -39,7 +39,7 @@ const (
 	// hungFor is how long a server stays hung without a sign of life. Some programs never react to an empty connection.
 	hungFor = 30 * time.Second
 	// repeatedWithin is the longest gap between two of the data plane's reports about one wait.
-	repeatedWithin = 2500 * time.Millisecond
+	repeatedWithin = 3 * time.Second
 )
 
 // Effect is something that the caller of Step must do for a server.
@@ -88,6 +88,7 @@ type server struct {
 	respondedAt, reactedAt time.Time
 	awaitedAt              time.Time     // the last report that a client is waiting for the server
 	unanswered             time.Duration // how long clients have waited for it, behind another server, since its last response
+	unansweredAt           time.Time     // the last report that has added to unanswered
 	suspicion              suspicion
 	verdict                Verdict
 	reset                  loneReset
@@ -127,7 +128,7 @@ func (d *Detector) RecordResponse(srv int, at time.Time) {
 	s := &d.servers[srv]
 	if at.After(s.respondedAt) {
 		s.respondedAt = at
-		s.unanswered = min(s.unanswered, max(0, s.awaitedAt.Sub(at)))
+		s.unanswered = min(s.unanswered, max(0, s.unansweredAt.Sub(at)))
 	}
 }
 
@@ -138,7 +139,7 @@ func (d *Detector) RecordQuestion(srv int) {
 	}
 }
 
-// RecordReaction records that a server's program has reacted to an empty connection.
+// RecordReaction records that a server's program has reacted to the question.
 func (d *Detector) RecordReaction(srv int, at time.Time) {
 	d.servers[srv].reactedAt, d.servers[srv].question = at, unasked
 }
@@ -158,10 +159,12 @@ func (d *Detector) RecordWait(now time.Time, w conn.Wait) {
 	}
 	if w.IsBehind && !isInconclusive {
 		s.unanswered += min(s.newWait(now, w.Waited), now.Sub(s.respondedAt))
+		s.unansweredAt = now
 	}
 	s.awaitedAt = now
-	if s.suspicion.since.IsZero() {
-		s.suspicion.since = now.Add(-min(w.Waited, d.Limit()))
+	since := now.Add(-min(w.Waited, d.Limit()))
+	if s.suspicion.since.IsZero() || since.Before(s.suspicion.since) && !d.livedAt(s).After(since) {
+		s.suspicion.since = since
 	}
 	s.suspicion.other = service.Find(w.Other)
 	s.suspicion.isOvertaken = s.suspicion.isOvertaken || w.IsOvertaken
@@ -170,7 +173,7 @@ func (d *Detector) RecordWait(now time.Time, w conn.Wait) {
 
 // newWait returns the part of a client's wait that no earlier report has covered.
 func (s *server) newWait(now time.Time, waited time.Duration) time.Duration {
-	gap := now.Sub(s.awaitedAt)
+	gap := now.Sub(s.unansweredAt)
 	if gap <= repeatedWithin {
 		return gap
 	}
@@ -311,9 +314,9 @@ func (d *Detector) Continue(srv int, verdict Verdict) {
 		return
 	}
 	s := &d.servers[srv]
-	s.verdict, s.awaitedAt, s.suspicion = verdict, verdict.At, suspicion{since: verdict.At, other: -1}
+	s.verdict, s.suspicion = verdict, suspicion{since: verdict.At, other: -1}
 	if verdict.IsStuck {
-		s.unanswered = stuckFactor * d.service.Config.Lag.Limit
+		s.unanswered, s.unansweredAt = stuckFactor*d.service.Config.Lag.Limit, verdict.At
 	}
 }
 

@@ -244,6 +244,21 @@ func TestLateBackup(t *testing.T) {
 	}
 }
 
+// The daemon may read a connection for a report only after the data plane has dropped the leg, which then no longer seems behind.
+func TestOutdatedReportHidesNoWait(t *testing.T) {
+	lost := conn.LegLost{Why: conn.LostLags, Wait: behindResponse}
+	for isDeaf, waited := range map[bool]time.Duration{true: 0, false: 15 * limit} {
+		r := newRehearsal(t, nil)
+		r.isDeaf[primary] = isDeaf
+		r.wait(behindResponse, waited)
+		r.pass(second)
+		r.RecordWait(r.now, closedWindow)
+		r.RecordLost(r.now, lost)
+		r.pass(2 * second)
+		r.wantHung(primary, true)
+	}
+}
+
 func TestLoneReset(t *testing.T) {
 	reset := conn.LegLost{Why: conn.LostMissed, Wait: conn.Wait{Server: backup, Other: primary}}
 	for name, tc := range map[string]struct {
@@ -254,7 +269,7 @@ func TestLoneReset(t *testing.T) {
 		"the primary awaits input":   {stateful, 0, second},
 		"it is stopped for a moment": {stateful, 1700 * time.Millisecond, 3 * second},
 		"it hangs":                   {stateful, time.Hour, 0},
-		"it cannot be asked":         {unwatched, 0, 6 * second},
+		"it cannot be asked":         {unwatched, 0, 7 * second},
 	} {
 		r := newRehearsal(t, tc.service)
 		began, got := r.now, time.Duration(0)

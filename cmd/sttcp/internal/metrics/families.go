@@ -145,6 +145,10 @@ func families() []metricFamily {
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.DuplicateWrites) }),
 		},
 		{
+			"service_lag_limit_seconds", "The lag.limit in effect, which slow responses raise unless the file sets it.",
+			gauge, ofService, services(func(s status.Service) float64 { return s.LagLimitSeconds }),
+		},
+		{
 			"service_serialize_waits_total", "Requests that waited for their turn.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.Turns.Waits) }),
 		},

@@ -1,6 +1,7 @@
 package hangs
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -147,13 +148,20 @@ func (c *cell) startServers(workers int) {
 	}
 }
 
+func (c *cell) limit() string {
+	if c.hasOneWorker {
+		return cmp.Or(c.row.oneWorkerLimit, c.row.limit)
+	}
+	return c.row.limit
+}
+
 func (c *cell) service() rig.Service {
 	// The checks are only handshakes, so they never find a hang. Their long timeout tolerates a busy machine.
 	health := "interval: 1s, timeout: 5s"
 	if c.isStateful && c.hasOneWorker {
 		health += ", watch: false" // an idle connection would take the only worker
 	}
-	keys := []string{"protocol: tcp", fmt.Sprint("stateful: ", c.isStateful), c.row.limit, "health: {" + health + "}"}
+	keys := []string{"protocol: tcp", fmt.Sprint("stateful: ", c.isStateful), c.limit(), "health: {" + health + "}"}
 	if c.isStateful {
 		keys = append(keys, "acknowledge: [shared_state]") // these warnings would fill the log of a failed test
 	}

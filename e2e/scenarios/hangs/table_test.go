@@ -12,6 +12,7 @@ import "sttcp/proxy/servers"
 type row struct {
 	name             string
 	limit            string // the service's key `lag`
+	oneWorkerLimit   string // replaces limit in the columns with one worker
 	hasFullPool      bool   // two clients take all workers
 	innocent, guilty side
 }
@@ -152,8 +153,9 @@ var table = []row{
 		}},
 	},
 	{
-		// With many workers both servers react, and with one worker neither does.
-		name: "paused upload", limit: usualLimit,
+		// With many workers both servers react. A single worker that awaits input is as deaf as a stopped one, so neither server
+		// reacts on either side. A stopped stateful backup is then dropped only after 16 times the limit.
+		name: "paused upload", limit: usualLimit, oneWorkerLimit: shortLimit,
 		innocent: side{bothPauseUpload("sleep 8s"), outcomes{
 			statelessMany: {served, up, up},
 			statelessOne:  {served, up, up},
@@ -168,8 +170,9 @@ var table = []row{
 		}},
 	},
 	{
-		// If both programs are stopped, neither is the better one.
-		name: "stopped upload", limit: usualLimit,
+		// If both programs are stopped, neither is the better one. A backup whose only worker awaits input cannot show life either.
+		// A stateless primary then loses the connection after 16 times the limit, and a stateful primary keeps its client waiting.
+		name: "stopped upload", limit: usualLimit, oneWorkerLimit: shortLimit,
 		innocent: side{bothPauseUpload(stopped), outcomes{
 			statelessMany: {served, up, up},
 			statelessOne:  {served, up, up},
@@ -180,7 +183,7 @@ var table = []row{
 			statelessMany: {served, down, up},
 			statelessOne:  {served, down, up},
 			statefulMany:  {served, stale, up},
-			statefulOne:   {served, stale, up},
+			statefulOne:   {waits, up, up},
 		}},
 	},
 	{
@@ -246,14 +249,14 @@ var table = []row{
 		innocent: side{backupLeavesUnread(1), outcomes{
 			statelessMany: {closed, up, up},
 			statelessOne:  {closed, up, up},
-			statefulMany:  {closed, up, stale},
-			statefulOne:   {closed, up, stale},
+			statefulMany:  {closed, up, diverged},
+			statefulOne:   {closed, up, diverged},
 		}},
 		guilty: side{backupLeavesUnread(jobSize), outcomes{
 			statelessMany: {closed, up, up},
 			statelessOne:  {closed, up, up},
-			statefulMany:  {closed, up, stale},
-			statefulOne:   {closed, up, stale},
+			statefulMany:  {closed, up, diverged},
+			statefulOne:   {closed, up, diverged},
 		}},
 	},
 }

@@ -121,9 +121,11 @@ func lossyDownload(atPrimary string) situation {
 }
 
 // sendsWithoutReading has a client that uploads, but ignores its download for a while. So the servers can neither write nor read.
+// The primary looks worse than the backup, because it closes its window first and has sent less.
 func sendsWithoutReading(atPrimary string) situation {
 	return func(c *cell) result {
-		c.upload(atPrimary+", "+wholeUpload, wholeDownload+", "+wholeUpload, uploadSize)
+		c.prepare(usualBuffer, largeBuffer)
+		c.upload("sleep 300ms, "+atPrimary+", "+wholeUpload, wholeDownload+", "+wholeUpload, uploadSize)
 		time.Sleep(standstill)
 		return c.download(downloadSize)
 	}

@@ -171,7 +171,7 @@ var table = []row{
 	},
 	{
 		// If both programs are stopped, neither is the better one. A backup whose only worker awaits input cannot show life either.
-		// A stateless primary then loses the connection after 16 times the limit, and a stateful primary keeps its client waiting.
+		// The primary is then replaced only after 16 times the limit.
 		name: "stopped upload", limit: usualLimit, oneWorkerLimit: shortLimit,
 		innocent: side{bothPauseUpload(stopped), outcomes{
 			statelessMany: {served, up, up},
@@ -183,7 +183,7 @@ var table = []row{
 			statelessMany: {served, down, up},
 			statelessOne:  {served, down, up},
 			statefulMany:  {served, stale, up},
-			statefulOne:   {waits, up, up},
+			statefulOne:   {served, stale, up},
 		}},
 	},
 	{

@@ -235,7 +235,7 @@ func (d *Detector) examine(srv int) (hangs bool) {
 		return false // the health checks judge a server that accepts no connections
 	}
 	s.suspicion.silentSteps++
-	if d.hasOtherLived(srv) {
+	if d.hasOtherLived(srv) || d.isStuck(s) { // a stuck server has been behind another one all that time
 		s.suspicion.blamedSteps++
 	}
 	return s.awaitedAt.Sub(s.suspicion.since) >= d.Limit() && s.suspicion.blamedSteps > answerSteps

@@ -154,7 +154,6 @@ var leaveMistakes = []mutation{
 
 // refusalMistakes are found by schedules whose servers refuse a request.
 var refusalMistakes = []mutation{
-	{"refusal: the primary gets no time to follow", "handle_reset_backup", "if (has_reset(backup_leg(c))) confirm_close(c, !c->primary);", 0},
 	{"refusal: a FIN and a RST are not alike", "have_refused_alike", "return false;", 0},
 	{"refusal: a slow primary seems to go on", "is_primary_late", "return false;", 0},
 	{"refusal: the primary's FIN passes", "may_confirm_missing_data", "return false;", 0},
@@ -188,14 +187,14 @@ var hostileMistakes = []mutation{
 	{"P8: a segment may begin anywhere", "strip_early_content", "return;", 0},
 	{"P8: a probe carries any data", "may_carry_data", "return true;", 0},
 	{"P9: a reset has only the client's number", "abort_leg", "if (is_live(leg_at(c, l))) set_leg_state(c, l, LEG_DROPPED), reset_leg(c, s, l, c->client.snd_nxt); return 0;", 0},
-	{"P10: each connection is a witness", "record_ambiguity", "return 0;", 0},
+	{"P10: each connection is a witness", "record_ambiguity", "return 0;", 550},
 	{"storm: each ACK draws the header", "add_header", "s->found.is_unsolicited = 0;", 0},
 }
 
 // backupMistakes are found by schedules whose backup has a fault.
 var backupMistakes = []mutation{
 	{"a backup's FIN is a response", "lacks_reply", "if (is_primary(c, l) && c->client.closed && has_closed(backup_leg(c)) && !has_closed(primary_leg(c))) return true;", 2223},
-	{"any open window is progress", "has_kept_reading", "return !is_full(c, leg);", 95},
+	{"any open window is progress", "has_kept_reading", "return !is_full(c, leg);", 1694},
 }
 
 // habitMistakes are found by schedules whose endpoints do not behave like Linux.

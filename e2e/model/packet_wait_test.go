@@ -293,3 +293,21 @@ func TestRestoredBytesAreAcknowledged(t *testing.T) {
 		}
 	}
 }
+
+// In a cluster, a failover begins with a probe, whose window the client ignores. If the upload had stopped at the former primary's closed
+// window, the client would otherwise wait for its persist timer.
+func TestFailoverReopensWindow(t *testing.T) {
+	d := newPacketTest(t, false)
+	d.step.policy.has_peers = 1
+	d.receive(leg0, segment{seq: packetTestFirst, ack: packetTestFirst + d.asked, flags: flagACK})
+	d.wait(lagLimit)
+	d.step.policy.not_up = 1 << leg0
+	d.command(commandRecheck, 0)
+	if probe := d.sent(clientEnd); d.conn.primary != leg1 || probe == nil || probe.seq != packetTestFirst-1 {
+		t.Fatalf("the primary is s%d, and the client gets %+v; want a failover and a probe", d.conn.primary, probe)
+	}
+	d.acknowledge(0, openWindow)
+	if update := d.sent(clientEnd); update == nil || update.seq != packetTestFirst || update.window == 0 {
+		t.Errorf("after its reply the client gets %+v, want a window update", update)
+	}
+}

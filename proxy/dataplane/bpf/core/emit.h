@@ -484,7 +484,9 @@ FUNCTION to_client(struct conn *c, struct step *s)
 	__u32 ack = common_ack(c), edge = must_pause_client(c, s) ? ack : common_edge(c), sacked = 0;
 
 	if (has_bit(s->effects.send, CLIENT))
-		return 0; /* the client receives a SYN-ACK instead */
+		return 0;                                  /* the client receives a SYN-ACK instead */
+	if (found->probe && !is_client_seq_unknown(c)) /* the client ignores a probe's window, so it must open in a later segment */
+		edge = seq_min(edge, seq_max(c->sent.edge, ack));
 	out->sacks = 0;
 	if (s->in.sacks && s->from < LEGS && s->in.ack == ack)
 		sacked = common_sacks(c, s);

@@ -153,6 +153,7 @@ func primaryAwaitsInput(c *cell) result {
 
 // primaryStopsWhileIdle is like primaryAwaitsInput, but the primary has stopped.
 func primaryStopsWhileIdle(c *cell) result {
+	time.Sleep(idleTime) // the primary first reacts to the watch, or its silence would be no news
 	c.prepare("answer, stop", idleTimeout)
 	time.Sleep(idleTime)
 	c.upload(wholeUpload, wholeUpload, uploadSize)

@@ -17,8 +17,9 @@ import (
 // TestProgramsSeeOnlyClients runs the health checks of two gateways, `doctor` and an election. None of their connections may reach
 // a server's program: inetd would count it against its limit, and a small device would close its only other connection.
 // The exception is the single connection on which `doctor` asks a server of FTP or mail whether it offers TLS.
+//
+// The test does not run in parallel, because the kernel completes a check's handshake if the daemon gets no processor for 200 ms.
 func TestProgramsSeeOnlyClients(t *testing.T) {
-	t.Parallel()
 	w := world.New(t, lab.Options{}, "g2")
 	var services []rig.Service
 	listeners := map[net.Listener]string{} // the name of each listener's service

@@ -79,7 +79,7 @@ func (r *CounterReader) Counters() (Counters, error) {
 // ResetTraffic sets the counters of the service with the given ID to 0.
 func (r *CounterReader) ResetTraffic(service uint16) error {
 	r.table.token(service).resetTokenCounts()
-	atomic.StoreUint32(r.table.globals.longestSilence(service), 0)
+	atomic.StoreUint32(&r.table.globals.LongestSilence[service&maxID], 0)
 	if err := r.traffic.Put(uint32(service), make([]planeTraffic, ebpf.MustPossibleCPU())); err != nil {
 		return fmt.Errorf("reset counters of service %d: %w", service, err)
 	}

@@ -2,15 +2,13 @@ package hostnames
 
 import (
 	"context"
-	"errors"
 	"maps"
-	"net"
-	"net/netip"
 	"slices"
 	"sync"
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/support/dns"
 	"sttcp/proxy/support/wait"
 )
 
@@ -38,22 +36,19 @@ func NewResolver(names []string) *Resolver {
 	r := &Resolver{News: make(chan struct{}, 1), cancel: cancel, answers: DNSAnswers{}, asked: map[string]bool{}, total: len(names)}
 	for _, name := range names {
 		r.running.Go(func() {
-			r.ask(ctx, name)
+			host := &dns.Host{Name: name}
+			r.ask(ctx, host)
 			for wait.Sleep(ctx, Interval) {
-				r.ask(ctx, name)
+				r.ask(ctx, host)
 			}
 		})
 	}
 	return r
 }
 
-func (r *Resolver) ask(ctx context.Context, name string) {
-	found, err := net.DefaultResolver.LookupNetIP(ctx, "ip", name) // a failure shows up in the server's status
-	for i, address := range found {
-		found[i] = address.Unmap()
-	}
-	slices.SortFunc(found, netip.Addr.Compare) // IPv4 first, and the same choice on all gateways
-	failure, _ := errors.AsType[*net.DNSError](err)
+func (r *Resolver) ask(ctx context.Context, host *dns.Host) {
+	found, err := host.LookUp(ctx) // a failure shows up in the server's status
+	name := host.Name
 
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -65,7 +60,7 @@ func (r *Resolver) ask(ctx context.Context, name string) {
 		}
 	}
 	r.answers[name] = found
-	if hasNone := failure != nil && failure.IsNotFound; err != nil && !hasNone {
+	if err != nil {
 		delete(r.answers, name)
 	}
 }

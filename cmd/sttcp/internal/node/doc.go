@@ -11,7 +11,7 @@
 //
 // The start of each component adds a clean-up step, and a clean stop or a failed start runs these
 // in reverse order. If the daemon is killed, the data plane and the virtual IPs remain on the host, so that
-// connections continue. The next start uses them.
+// connections continue. The next start uses them, and leaves them there if it fails.
 //
 // The order of the steps matters:
 //

@@ -19,7 +19,6 @@ type gateway struct {
 	kernelFuncs kernelFuncs
 
 	prev            runstate.State // the previous daemon's state
-	isSuccessor     bool           // the previous daemon left its gateway running
 	hasStartedProxy bool
 
 	record    *runstate.File
@@ -69,6 +68,7 @@ func (g *gateway) inherit() {
 	if g.prev, g.isSuccessor, err = runstate.Read(g.cfg.Node); err != nil {
 		g.Log.Warn("this daemon will resolve host names and count health checks from scratch", "error", err)
 	}
+	g.isSuccessor = g.isSuccessor || g.Fallback != nil || g.Refusal != "" // a full run_dir may have no record
 	g.record = runstate.NewFile(g.cfg.Node, g.prev, g.Log)
 	g.atShutdown("remove the record", func(context.Context) error { return g.record.Remove() })
 	g.names = hostnames.NewAddressUpdater(g.life.running, g.cfg, g.prev.Names, g.Log)
@@ -96,7 +96,7 @@ func (g *gateway) attachProxy() (err error) {
 	}
 	g.backend.Proxy = g.proxy
 	g.done.add("close proxy", func(context.Context) error {
-		if g.life.keepsGateway() && !g.hasStartedProxy { // a failed reload rolls back, and needs the data plane
+		if g.life.keepsGateway() && !g.hasStartedProxy { // a failed start leaves the data plane to the next daemon
 			g.proxy.Detach()
 		}
 		return g.proxy.Close()
@@ -126,7 +126,7 @@ func (g *gateway) serveAlone() (err error) {
 	g.backend.MissingAddresses = owner.Findings
 	var added []vip.Addr
 	g.atShutdown("remove virtual IPs", func(context.Context) error {
-		if !g.life.HasStarted() { // a failed start keeps the addresses that a killed predecessor left
+		if !g.life.HasStarted() && !g.isSuccessor { // a failed start removes only what it has added
 			return g.addresses.Remove(added)
 		}
 		return g.addresses.Remove(host.AllAddrs(g.cfg))
@@ -156,7 +156,6 @@ func (g *gateway) serveInCluster() (err error) {
 	if err != nil {
 		return err
 	}
-	// Even a failed start removes all addresses, because the data plane stops.
 	g.atShutdown("remove virtual IPs", func(context.Context) error { return g.addresses.Remove(host.AllAddrs(g.cfg)) })
 	g.done.addStop(g.addresses.StartRestoring(g.proxy, g.cluster))
 	if err := g.serveAdmin(g.cluster.Member); err != nil {

@@ -1,6 +1,7 @@
 package node
 
 import (
+	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -119,5 +120,29 @@ func TestSystemdIsToldOfAReload(t *testing.T) {
 	l := &lifecycle{ending: replace}
 	if got := l.stopState(); !strings.HasPrefix(got, "RELOADING=1\nMONOTONIC_USEC=") {
 		t.Errorf("told %q", got)
+	}
+}
+
+// TestFailedStartKeepsPredecessor checks that a daemon that cannot start leaves the data plane, the addresses and the record of its
+// predecessor as they are.
+func TestFailedStartKeepsPredecessor(t *testing.T) {
+	for fails, want := range map[string]string{
+		"intercept":   "new proxy\nintercept\nleave\nclose proxy",
+		"start proxy": "new proxy\nintercept\nensure " + both + "\nannounce " + both + "\nstart proxy\nleave\nclose proxy",
+	} {
+		cfg := testConfig(t)
+		sig, wait := start(t, cfg, &world{}, &logs{})
+		sig <- syscall.SIGUSR2
+		if err := wait(); err != nil {
+			t.Fatal(err)
+		}
+		w := &world{fails: fails}
+		if err := runs(cfg, w, &logs{}); !errors.Is(err, errBroken) {
+			t.Errorf("%s: %v", fails, err)
+		}
+		w.expect(t, want)
+		if !HasPredecessor(cfg.Node) {
+			t.Errorf("%s: the record is gone", fails)
+		}
 	}
 }

@@ -98,8 +98,8 @@ func startNode(n *node, sys kernelFuncs) (facts func() reload.LiveState, err err
 	return g.facts, g.start()
 }
 
-// undoStart cleans up after a start that failed or was interrupted. After a failed reload, it leaves the data plane running, and rolls back
-// to the previous program.
+// undoStart cleans up after a start that failed or was interrupted. After a failed reload, it rolls back to the previous program.
+// What a predecessor has left keeps serving, as after a crash, unless a signal has asked for a shutdown.
 func undoStart(n *node, cause error) error {
 	wasStopped := n.life.isStopping()
 	if n.Fallback != nil && !wasStopped {
@@ -110,6 +110,11 @@ func undoStart(n *node, cause error) error {
 		n.Log.Info("stopped during startup")
 		cause = nil
 	}
-	n.life.abort(shutDown)
+	ending := shutDown
+	if isShutdown := wasStopped && !n.life.keepsGateway(); n.isSuccessor && !isShutdown {
+		n.Log.Warn("the data plane continues without a daemon", "remedy", "start the daemon again, or run sttcp cleanup")
+		ending = detach
+	}
+	n.life.abort(ending)
 	return errors.Join(cause, n.done.undo(n.life.draining))
 }

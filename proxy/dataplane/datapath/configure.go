@@ -35,7 +35,7 @@ func (table *ServiceTable) SetServices(services []Service) error {
 	want := map[planePrefix]uint32{}
 	uses := map[address]uint8{}
 	for _, s := range services {
-		s.Servers = slices.DeleteFunc(slices.Clone(s.Servers), func(x Server) bool { return !x.Address.IsValid() })
+		s.Servers = slices.DeleteFunc(slices.Clone(s.Servers), s.cannotReach)
 		if err := checkService(&s); err != nil {
 			return fmt.Errorf("set services: service %d: %w", s.ID, err)
 		}

@@ -85,7 +85,7 @@ type Service struct {
 	Resumes        bool // with HasSession: responses are digested even with one leg, and taps omit HTTP bodies
 }
 
-// Server is a server of a service, with the route to it. A server without an address gets no connections.
+// Server is a server of a service, with the route to it.
 type Server struct {
 	catalog.Server
 	Interface int        // index of the interface that leads to the server
@@ -113,11 +113,14 @@ func checkService(s *Service) error {
 		if len(x.MoreSources) > configs.MaxSourceAddresses {
 			return fmt.Errorf("server %d: more than %d additional source addresses", x.ID, configs.MaxSourceAddresses)
 		}
-		if s.Source == SourceVIP && !x.Source.IsValid() {
-			return fmt.Errorf("server %d: no source address for %v", x.ID, x.Address)
-		}
 	}
 	return nil
+}
+
+// cannotReach reports whether the data plane cannot open a leg to a server: its host name has no address, or this host has no
+// address of its IP version. Such a server gets no connections, and its health checks fail.
+func (s *Service) cannotReach(x Server) bool {
+	return !x.Address.IsValid() || s.Source == SourceVIP && !x.Source.IsValid()
 }
 
 // Direct derives from s the service for direct connections, which the worker opens to a single server of its choice. The

@@ -151,9 +151,7 @@ func (c *Controller) Start() error {
 		c.tasks.start(shard.route.run)
 		c.tasks.start(shard.paths.run)
 	}
-	for _, s := range c.services {
-		c.tasks.start(s.health.Run)
-	}
+	c.services.startChecks(c.tasks)
 	c.hasStarted.Store(true)
 	c.joins.unstash()
 	for _, shard := range c.shards {

@@ -1,11 +1,27 @@
 package controller
 
 import (
+	"context"
+
 	"sttcp/proxy/servers"
+	"sttcp/proxy/servers/health"
 	"sttcp/proxy/types/catalog"
 )
 
-// This file preserves the servers' health across starts, reloads and takeovers.
+// This file starts the health checks, and preserves the servers' health across starts, reloads and takeovers.
+
+// startChecks starts the health checks of all services.
+func (l serviceList) startChecks(tasks *goroutineGroup) {
+	var next health.Stagger
+	for _, s := range l {
+		next.Total += len(s.Servers)
+	}
+	for _, s := range l {
+		stagger := next
+		tasks.start(func(ctx context.Context) { s.health.Run(ctx, stagger) })
+		next.Before += len(s.Servers)
+	}
+}
 
 // reachesServer reports whether any server passes its health checks.
 func (l serviceList) reachesServer() bool {

@@ -144,9 +144,17 @@ func (c *Checker) setAddr(server int, addr netip.AddrPort) {
 }
 
 // Run starts the checks and returns. Each server is checked when it is due, and then at the interval. The caller must call Close.
-func (c *Checker) Run() {
-	for server := range c.targets {
-		c.running.Go(func() { c.run(server) })
+func (c *Checker) Run(stagger Stagger) {
+	now := time.Now()
+	for server, t := range c.targets {
+		if latest := now.Add(c.cfg.Interval); t.Due.After(latest) { // the previous daemon had a longer interval
+			t.Due.Time = latest
+		}
+		times := timetable{t.Due.Add(-c.cfg.Interval), c.cfg.Interval}
+		if t.Due.IsZero() {
+			t.Due.Time, times = stagger.plan(now, server, c.cfg.Interval)
+		}
+		c.running.Go(func() { c.run(server, times) })
 	}
 }
 
@@ -171,14 +179,11 @@ const (
 	spacing    = 25 * time.Millisecond // minimum interval between two checks
 )
 
-func (c *Checker) run(server int) {
+func (c *Checker) run(server int, times timetable) {
 	excused := 0
 	hasFailedBefore := false
 	var earliest time.Time // for the next check
 	t := c.targets[server]
-	if latest := time.Now().Add(c.cfg.Interval); t.Due.After(latest) { // the previous daemon had a longer interval
-		t.Due.Time = latest
-	}
 	if t.Waited >= c.cfg.Timeout {
 		t.Waited = 0
 		c.report(Result{Server: server, Began: time.Now(), Err: errInterrupted, IsRegular: true})
@@ -193,7 +198,7 @@ func (c *Checker) run(server int) {
 			regular = false
 		}
 		if c.cfg.IsPaused != nil && c.cfg.IsPaused() {
-			t.Due.Time = time.Now().Add(c.cfg.Interval)
+			t.Due.Time = times.after(time.Now())
 			continue
 		}
 		time.Sleep(time.Until(earliest))
@@ -221,7 +226,7 @@ func (c *Checker) run(server int) {
 		}
 		excused = 0
 		if r.IsRegular {
-			t.Due.Time = r.Began.Add(c.cfg.Interval)
+			t.Due.Time = times.after(r.Began)
 		}
 		c.report(r)
 	}

@@ -9,6 +9,7 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -39,7 +40,7 @@ func play(t *testing.T, d time.Duration, check func(ctx context.Context, n int) 
 			defer cancel()
 			return "", check(ctx, len(begun))
 		}
-		c.Run()
+		c.Run(Stagger{})
 		for _, at := range requests {
 			time.Sleep(time.Until(start.Add(at)))
 			c.CheckNow(0)
@@ -74,7 +75,7 @@ func TestSchedule(t *testing.T) {
 		{"by interval", passes, nil, []time.Duration{0, 250 * ms, 500 * ms}, "+++"},
 		{"time-outs", silent, nil, []time.Duration{0, 250 * ms, 500 * ms}, "--"},
 		{"requested, shared and spaced", passes, []time.Duration{100 * ms, 101 * ms, 102 * ms}, []time.Duration{0, 100 * ms, 125 * ms, 250 * ms, 500 * ms}, "+pp++"},
-		{"requested during a check", silent, []time.Duration{50 * ms}, []time.Duration{0, 200 * ms, 400 * ms}, "-f-"},
+		{"requested during a check", silent, []time.Duration{50 * ms}, []time.Duration{0, 200 * ms, 400 * ms, 600 * ms}, "-f-"},
 	} {
 		t.Run(tc.name, func(t *testing.T) {
 			begun, results := play(t, 610*ms, tc.check, tc.requests...)
@@ -160,7 +161,7 @@ func TestDownAndUp(t *testing.T) {
 	addr, stop := serve(t, "127.0.0.1:0", nil)
 	results := make(chan Result, 1000)
 	c := New(Config{Interval: 5 * ms, Timeout: patient, Rise: 2, Fall: 2}, []netip.AddrPort{addr}, func(r Result) { results <- r })
-	c.Run()
+	c.Run(Stagger{})
 	defer c.Close()
 	await := func(up bool) {
 		t.Helper()
@@ -196,7 +197,7 @@ func TestChecksContinue(t *testing.T) {
 				})
 				c.check = func(ctx context.Context, _ int) (string, error) { return "", check(ctx) }
 				c.targets[0].Schedule = schedule
-				c.Run()
+				c.Run(Stagger{})
 				time.Sleep(300 * ms)
 				c.Close()
 				schedule = c.targets[0].Schedule
@@ -206,4 +207,36 @@ func TestChecksContinue(t *testing.T) {
 			}
 		})
 	}
+}
+
+// TestStagger runs the checks of 2,000 servers, and stalls them once for longer than their interval.
+func TestStagger(t *testing.T) {
+	fakeclock.Test(t, func(t *testing.T) {
+		const count, interval, stallEnd = 2000, 10 * time.Second, 45 * time.Second
+		start := time.Now()
+		var mu sync.Mutex
+		bySecond, last := map[time.Duration]int{}, make([]time.Duration, count)
+		c := New(Config{Interval: interval, Timeout: time.Minute}, make([]netip.AddrPort, count), func(Result) {})
+		c.check = func(_ context.Context, server int) (string, error) {
+			now := time.Since(start)
+			mu.Lock()
+			bySecond[now/time.Second]++
+			mu.Unlock()
+			if now < 30*time.Second && now-last[server] > interval {
+				t.Errorf("server %d was checked at %v, and then at %v", server, last[server], now)
+			}
+			if last[server] = now; now >= 30*time.Second && now < stallEnd {
+				time.Sleep(stallEnd - now)
+			}
+			return "", nil
+		}
+		c.Run(Stagger{Total: count})
+		time.Sleep(time.Minute)
+		c.Close()
+		for second, want := range map[time.Duration]int{0: 1000, 15: 200, 25: 200, 50: 200, 55: 200} {
+			if bySecond[second] != want {
+				t.Errorf("second %d has %d checks, want %d", second, bySecond[second], want)
+			}
+		}
+	})
 }

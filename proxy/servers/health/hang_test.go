@@ -57,7 +57,7 @@ func (f *hangFixture) newMonitor() *Monitor {
 func runMonitor(t *testing.T, m *Monitor) (stop func()) {
 	ctx, cancel := context.WithCancel(t.Context())
 	var running sync.WaitGroup
-	running.Go(func() { m.Run(ctx) })
+	running.Go(func() { m.Run(ctx, Stagger{}) })
 	stop = func() { cancel(); running.Wait() }
 	t.Cleanup(stop)
 	return stop

@@ -53,7 +53,7 @@ func TestRequestInterval(t *testing.T) {
 				}
 				return "", nil
 			}
-			c.Run()
+			c.Run(Stagger{})
 			time.Sleep(4400 * ms)
 			c.Close()
 			if got != tt.want {
@@ -77,7 +77,7 @@ func TestStatefulRequestEndsWithHandshakes(t *testing.T) {
 			wait.Sleep(ctx, keys.Timeout)
 			return "", os.ErrDeadlineExceeded
 		}
-		c.Run()
+		c.Run(Stagger{})
 		time.Sleep(1500 * ms)
 		c.Close()
 		if got != "x" {

@@ -27,6 +27,7 @@ func (u *addressUpdater) move(addresses configs.ResolvedAddresses) (err error) {
 		if !slices.ContainsFunc(was, func(s *catalog.Service) bool { return s.Moves(addresses) }) {
 			continue
 		}
+		g.batch.flush()
 		start := g.start()
 		for _, s := range g.services {
 			untested, moveErr := u.moveService(g, s, addresses)

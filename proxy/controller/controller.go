@@ -195,7 +195,7 @@ func (c *Controller) AwaitChecks(ctx context.Context) {
 	defer cancel()
 	hasUnchecked := func(s *service) bool { return !s.health.KnowsAll() }
 	_ = wait.Poll(ctx, func() bool { return !slices.ContainsFunc(c.services, hasUnchecked) }) // slow checks take effect when they finish
-	c.loop.catchUp()
+	flushBatches(c.loop, c.groups...)
 }
 
 // workerStartTime limits AwaitWorker.
@@ -326,7 +326,7 @@ func countConnections(plane connReader) (all int) {
 
 // recordStop writes to disk that the gateway has stopped cleanly, and which stateful servers are missing data from the closed connections.
 func (c *Controller) recordStop() error {
-	c.loop.catchUp()
+	flushBatches(c.loop, c.groups...)
 	for _, g := range c.groups {
 		loads := g.counter.loads(c.plane.CountByClass, &connCountTarget{})
 		for _, ofService := range loads {

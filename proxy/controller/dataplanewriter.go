@@ -27,19 +27,13 @@ type dataplaneWriter struct {
 
 // recheckLater schedules a recheck of a service's connections for the end of the step. Without it, a connection that is waiting for a
 // decision would notice the decision only at its next packet.
-func (w *dataplaneWriter) recheckLater(id uint16) {
-	if !slices.Contains(w.rechecks, id) {
-		w.rechecks = append(w.rechecks, id)
-	}
-}
+func (w *dataplaneWriter) recheckLater(id uint16) { w.rechecks = append(w.rechecks, id) }
 
 // recheck carries out the scheduled rechecks.
-func (w *dataplaneWriter) recheck() (err error) {
-	for _, id := range w.rechecks {
-		err = errors.Join(err, w.plane.Recheck(id))
-	}
+func (w *dataplaneWriter) recheck() error {
+	services := w.rechecks
 	w.rechecks = nil
-	return err
+	return w.plane.Recheck(services...)
 }
 
 // setServer sets a server's state in the data plane.

@@ -18,12 +18,14 @@ import (
 
 // decisionsFile is the file that stores the decisions about all servers. The state writer writes it.
 type decisionsFile struct {
-	file    *statefile.File
-	unsaved chan struct{} // signals the state writer that there are decisions to write
+	file       *statefile.File
+	unsaved    chan struct{} // signals the state writer that there are decisions to write
+	isWriteDue atomic.Bool   // see writeLater
 
 	// These do not change after read.
 	inherited servers.PersistentState // everything that the previous daemon stored
 	outside   servers.PersistentState // the part that is not covered by the configuration
+	lazyDelay time.Duration           // of writeLater
 }
 
 // decisionsSize is the minimum size of a slot in the decisions file, in bytes. See stateWriter.reserve.
@@ -84,6 +86,21 @@ func (f *decisionsFile) read(node configs.Node, configured []*catalog.Service) e
 
 // writeSoon makes the state writer write the newest decisions.
 func (f *decisionsFile) writeSoon() { wake(f.unsaved) }
+
+// writeLater is writeSoon for decisions that nothing waits for. A write encodes all groups, so it must not follow each change when a
+// machine of many groups fails.
+func (f *decisionsFile) writeLater() {
+	if !f.isWriteDue.Swap(true) {
+		time.AfterFunc(f.lazyDelay, f.writeIfDue)
+	}
+}
+
+// writeIfDue ends the delay of writeLater.
+func (f *decisionsFile) writeIfDue() {
+	if f.isWriteDue.Swap(false) {
+		f.writeSoon()
+	}
+}
 
 // groupState holds the decisions of one group. The loop owns it.
 type groupState struct {

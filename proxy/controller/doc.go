@@ -24,7 +24,7 @@
 //	kernel components loop dataplaneconfig decisions convergence role
 //	probe writes service health
 //	barrier replication joins workerreports workers
-//	dataplanewriter removedservers publish logs staleregistry disconnects count conncloser group machine operations addressupdater statewriter
+//	dataplanewriter removedservers publish logs staleregistry disconnects count conncloser batch group machine operations addressupdater statewriter
 //	paths routewatch handoverdrain shard
 //	host inspect reload remove check controller status wiring
 package controller

@@ -16,6 +16,7 @@ import (
 //
 // A new machine reports each server that is not up as a change. These effects are left out, and the caller logs the states.
 func (g *group) newMachine(decisions servers.Decisions, start servers.StartupState) (effects []servers.Effect) {
+	g.batch.drop()
 	g.externalState.addTo(&start)
 	g.machine, effects = servers.New(g.catalog.Latest(), decisions, start, time.Now())
 	g.groupState.newest = g.machine.Decisions()

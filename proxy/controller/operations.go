@@ -22,7 +22,7 @@ func (g *group) Health(service int) *health.Monitor { return g.services[service]
 func (g *group) WhereActive() string { return g.leadership.firstShard.whereActive() }
 
 func (g *group) State() []*state.Service {
-	g.loop.catchUp()
+	flushBatches(g.loop, g)
 	return g.services.latest()
 }
 
@@ -32,6 +32,7 @@ func (g *group) Loads(connections *inventory.Inventory) [][]servers.ConnCounts {
 
 func (g *group) Do(operation servers.Operation, loads [][]servers.ConnCounts, closesSome bool) (result ops.GroupResult, err error) {
 	err = g.loop.call(func() (err error) {
+		g.batch.flush()
 		result.Cost, err = g.machine.Cost(operation, loads)
 		if err != nil {
 			return err

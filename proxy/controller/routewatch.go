@@ -2,7 +2,6 @@ package controller
 
 import (
 	"context"
-	"errors"
 	"log/slog"
 	"maps"
 	"slices"
@@ -173,11 +172,11 @@ func (w *routeProber) mayLackRoute() bool {
 // recheck makes the data plane look at all connections of the shard.
 // Otherwise each one would continue only at its next packet.
 func (w *routeProber) recheck() {
-	var err error
+	var ids []uint16
 	for _, s := range w.services {
-		err = errors.Join(err, w.plane.Recheck(s.ID))
+		ids = append(ids, s.ID)
 	}
-	if err != nil {
+	if err := w.plane.Recheck(ids...); err != nil {
 		w.log.Error("some connections will resume only on their next packet", "virtual_ip", w.role.cfg.Name, "error", err)
 	}
 }

@@ -56,7 +56,8 @@ func (w *stateWriter) run(ctx context.Context) {
 
 // writeLast writes the decisions that run left unwritten when it ended, if there are any. For preferred, see write.
 func (w *stateWriter) writeLast(preferred ...servers.Decisions) {
-	w.loop.catchUp()
+	flushBatches(w.loop, w.groups...)
+	w.file.writeIfDue()
 	select {
 	case <-w.file.unsaved:
 		if err := w.write(preferred...); err != nil {

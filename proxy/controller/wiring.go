@@ -132,6 +132,7 @@ func (c *Controller) restore(grouped []serviceList) error {
 	if err := c.decisions.read(c.cfg.Node, c.services.catalog()); err != nil {
 		return err
 	}
+	c.decisions.lazyDelay = time.Duration(len(c.services)) * pausePerService
 	c.addFollowers()
 	c.checker = &periodicChecker{services: c.services, plane: c.plane, source: c.source, observer: c.observer, log: c.log}
 	if err := c.checker.startCounting(c.logs.shortages); err != nil {
@@ -197,6 +198,7 @@ func (c *Controller) newGroup(services serviceList, registry *staleRegistry) *gr
 		},
 	}
 	toGroup.step = g.step
+	g.batch = newCheckBatch(c.loop, len(services), g.decide)
 	registry.groups = append(registry.groups, g.externalState)
 	shard.decisionPublisher.groupStates = append(shard.decisionPublisher.groupStates, g.groupState)
 	for _, s := range services {

@@ -21,6 +21,7 @@ type hardState struct {
 	revoked    bool // next cancels a primary change that may already be on disk
 	dirty      bool // decided or next has changed and must be written to disk
 	divergence divergenceProgress
+	marks      []*TimedReason // by server; nil after a change of decided. See markOf.
 }
 
 func newHardState(decided Decisions) *hardState {
@@ -53,6 +54,17 @@ func (s *hardState) adminState(svc, srv int) AdminState {
 	return cmp.Or(s.program(svc, srv).AdminState, s.server(srv).AdminState)
 }
 
+// markOf returns why server srv is stale for any service, or nil. The answer is cached, because finding it visits all services, and a
+// step asks once for each service.
+func (s *hardState) markOf(srv int) *TimedReason {
+	if s.marks == nil {
+		for each := range s.servers {
+			s.marks = append(s.marks, s.decided.markOf(each))
+		}
+	}
+	return s.marks[srv]
+}
+
 // lacksData reports whether server srv is stale, or has missed data and is not stale yet.
 func (s *hardState) lacksData(srv int) bool { return s.isStale(srv) || s.server(srv).Missed != nil }
 
@@ -79,6 +91,7 @@ func (s *hardState) statefulPrograms() iter.Seq2[int, int] {
 // changeNow applies a change to the current decisions immediately, without waiting for the disk.
 func (s *hardState) changeNow(change func(d *Decisions)) {
 	change(&s.decided)
+	s.marks = nil
 	if s.next != nil {
 		change(s.next)
 	}
@@ -147,6 +160,7 @@ func (s *hardState) onDecisionsStored(e DecisionsStored) {
 		return
 	}
 	s.decided = *s.next
+	s.marks = nil
 	s.next = nil
 	s.revoked = false
 }

@@ -29,7 +29,7 @@ func (s *staleMarkIndex) confirmByOperator() { s.isConfirmedByOperator = true }
 
 // staleMarkOf returns why the machine of server srv is stale for a service of this or another group, or nil.
 func (s *staleMarkIndex) staleMarkOf(srv int) *TimedReason {
-	return cmp.Or(s.hardState.decided.markOf(srv), s.externalState.MarkedElsewhere[srv])
+	return cmp.Or(s.hardState.markOf(srv), s.externalState.MarkedElsewhere[srv])
 }
 
 func (s *staleMarkIndex) areOthersMarked(srv int) bool {

@@ -606,10 +606,8 @@ func (w *world) stop() bool {
 	return true
 }
 
-func (w *world) daemon() bool {
-	if w.group == nil || len(w.inbox) == 0 || w.calm > 0 && w.rng.IntN(10) < w.busy {
-		return false
-	}
+// nextEvent takes an event from the daemon's inbox.
+func (w *world) nextEvent() Event {
 	ev := w.inbox[0]
 	w.inbox = w.inbox[1:]
 	switch e := ev.(type) {
@@ -617,6 +615,19 @@ func (w *world) daemon() bool {
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || e.Result == Refused
 	case RestartWatchBroken: // the daemon notices the exit, even if the program already runs again
 		w.hosts[e.Server].noticed = w.hosts[e.Server].noticed || w.smart && e.Service == 1
+	}
+	return ev
+}
+
+func (w *world) daemon() bool {
+	if w.group == nil || len(w.inbox) == 0 || w.calm > 0 && w.rng.IntN(10) < w.busy {
+		return false
+	}
+	ev := w.nextEvent()
+	for IsResultOfCheck(ev) && len(w.inbox) > 0 && IsResultOfCheck(w.inbox[0]) && w.rng.IntN(2) == 0 { // as in a group of many services
+		w.group.Record(w.now, ev)
+		w.seen["batch"]++
+		ev = w.nextEvent()
 	}
 	backup := w.group.hardState.decided.Servers[1-w.group.hardState.primary()]
 	wasTrusted := backup.Diverged == nil && backup.Stale == nil // otherwise only an operator can have promoted it

@@ -29,20 +29,28 @@ func (q *RecheckQueue) signal() {
 	}
 }
 
-// Recheck makes the data plane apply a changed policy to the open connections of a service. It rechecks busy connections before it returns;
+// Recheck makes the data plane apply a changed policy to the open connections of services. It rechecks busy connections before it returns;
 // Maintain rechecks idle connections soon afterwards. Any packet that arrives in the meantime is already handled under the new policy.
-func (q *RecheckQueue) Recheck(service uint16) error {
-	if !q.services.Serves(service) {
+func (q *RecheckQueue) Recheck(services ...uint16) error {
+	served := map[uint16]bool{}
+	for _, id := range services {
+		if q.services.Serves(id) {
+			served[id] = true
+		}
+	}
+	if len(served) == 0 {
 		return nil
 	}
 	var busy []relay.Command
 	q.index.refresh(func(slot uint32, e *tableEntry, _ int64) {
-		if e.Service == service && e.IsLive() && q.table.serves(e.Part()) {
+		if served[e.Service] && e.IsLive() && q.table.serves(e.Part()) {
 			busy = append(busy, relay.Command{ID: conn.ID{Slot: slot, Generation: e.Generation}, Kind: conn.CommandRecheck})
 		}
 	})
 	err := q.vethPair.Send(busy...)
-	q.add(service)
+	for id := range served {
+		q.add(id)
+	}
 	return err
 }
 

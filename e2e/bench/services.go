@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"strings"
 	"time"
 
@@ -18,8 +19,8 @@ import (
 const (
 	firstServicePort = 20000
 	statefulPort     = 7
-	// deathTime is the time after the death for which the processor time is counted. All services have noticed it after half of that.
-	deathTime = 10 * time.Second
+	idleTime         = 10 * time.Second
+	deathLimit       = 5 * time.Minute // for all services to notice the death
 	// failoverDelay is the time after the death at which the primary of an unrelated, stateful service dies too. The other
 	// services are just marking their server down then.
 	failoverDelay = 3 * time.Second
@@ -51,27 +52,44 @@ func (e estate) survivor(service int) netip.Addr {
 }
 
 // deathCost is the result of one run, in milliseconds.
-type deathCost struct{ idle, death, pause float64 }
+type deathCost struct {
+	idle    float64 // processor time during idleTime, before the death
+	noticed float64 // time until all services have marked the server down
+	death   float64 // processor time until then
+	pause   float64 // of the stateful service's client
+}
 
-// compareDeaths prints the cost of a death for each estate and proxy.
-func compareDeaths(ctx context.Context, runs int, other string) error {
+// runningProxy is HAProxy or a gateway.
+type runningProxy struct {
+	*lab.Process
+	downText string // its log has this once for each service that has marked s3 down
+	// failOver lets the stateful service's primary die, and returns the pause of an open connection.
+	failOver func() (time.Duration, error)
+}
+
+// compareDeaths prints the cost of a death for each estate and proxy whose name matches.
+func compareDeaths(ctx context.Context, runs int, other string, rows, columns *regexp.Regexp) error {
 	type proxy struct{ name, host, program string }
 	proxies := []proxy{{"HAProxy", "haproxy", ""}, {"gateway", "g1", ""}}
 	if other != "" {
 		proxies = append(proxies, proxy{"before", "g1", other})
 	}
-	fmt.Printf("%-26s%-10s%16s%20s%24s\n", "services", "proxy", "10 s idle, ms", "10 s with death, ms", "another failover, ms")
-	for _, e := range []estate{{100, false}, {1000, false}, {100, true}, {1000, true}} {
+	fmt.Printf("%-26s%-10s%16s%16s%20s%24s\n", "services", "proxy", "10 s idle, ms", "noticed in, ms", "until then, ms", "another failover, ms")
+	for _, e := range []estate{{0, false}, {100, false}, {1000, false}, {100, true}, {1000, true}} {
 		for _, p := range proxies {
-			var idle, death, pause []float64
+			if !rows.MatchString(e.String()) || !columns.MatchString(p.name) {
+				continue
+			}
+			var idle, noticed, death, pause []float64
 			for range runs {
 				got, err := e.measure(ctx, p.host, p.program)
 				if err != nil {
 					return fmt.Errorf("measure %s with the services %v: %w", p.name, e, err)
 				}
-				idle, death, pause = append(idle, got.idle), append(death, got.death), append(pause, got.pause)
+				idle, noticed = append(idle, got.idle), append(noticed, got.noticed)
+				death, pause = append(death, got.death), append(pause, got.pause)
 			}
-			fmt.Printf("%-26v%-10s%16.0f%20.0f", e, p.name, median(idle), median(death))
+			fmt.Printf("%-26v%-10s%16.0f%16.0f%20.0f", e, p.name, median(idle), median(noticed), median(death))
 			if p.host != "haproxy" {
 				fmt.Printf("%24.0f", median(pause))
 			}
@@ -91,38 +109,44 @@ func (e estate) measure(ctx context.Context, host, program string) (got deathCos
 	if err := e.startServers(ctx, l.Host(host)); err != nil {
 		return got, err
 	}
-	failOver := func() (time.Duration, error) { return 0, nil }
+	var proxy runningProxy
 	if host == "haproxy" {
-		err = e.startHAProxy(ctx, l)
+		proxy, err = e.startHAProxy(ctx, l)
 	} else {
-		failOver, err = e.startGateway(ctx, l, program)
+		proxy, err = e.startGateway(ctx, l, program)
 	}
 	if err != nil {
 		return got, err
 	}
 	time.Sleep(failoverDelay) // the start has ended
-	if got.idle, err = processorTimeDuring(l.Host(host), func() error { return nil }); err != nil {
-		return got, err
-	}
-	got.death, err = processorTimeDuring(l.Host(host), func() error {
-		_, deathErr := l.Host("s3").PowerOff()
-		time.Sleep(failoverDelay)
-		pause, err := failOver()
-		got.pause = microseconds(pause) / 1000
-		return errors.Join(deathErr, err)
-	})
-	return got, err
+	return e.measureDeath(ctx, proxy)
 }
 
-// processorTimeDuring returns the milliseconds that a host's programs use while a function runs, and until deathTime has passed.
-func processorTimeDuring(h *lab.Host, run func() error) (float64, error) {
-	end := time.Now().Add(deathTime)
-	before, beforeErr := h.ProcessorTime()
-	err := run()
-	time.Sleep(time.Until(end))
-	after, afterErr := h.ProcessorTime()
-	return microseconds(after-before) / 1000, errors.Join(beforeErr, err, afterErr)
+func (e estate) measureDeath(ctx context.Context, proxy runningProxy) (got deathCost, err error) {
+	atStart, startErr := proxy.Host.ProcessorTime()
+	time.Sleep(idleTime)
+	atDeath, idleErr := proxy.Host.ProcessorTime()
+	_, deathErr := proxy.Host.Lab.Host("s3").PowerOff()
+	began := time.Now()
+	var pause time.Duration
+	failedOver := make(chan error)
+	time.AfterFunc(failoverDelay, func() {
+		var err error
+		pause, err = proxy.failOver()
+		failedOver <- err
+	})
+	ctx, cancel := context.WithTimeout(ctx, deathLimit)
+	defer cancel()
+	for strings.Count(proxy.Log(), proxy.downText) < e.services && ctx.Err() == nil {
+		time.Sleep(50 * time.Millisecond)
+	}
+	noticed := time.Since(began)
+	atEnd, endErr := proxy.Host.ProcessorTime()
+	err = errors.Join(startErr, idleErr, deathErr, endErr, ctx.Err(), <-failedOver)
+	return deathCost{milliseconds(atDeath - atStart), milliseconds(noticed), milliseconds(atEnd - atDeath), milliseconds(pause)}, err
 }
+
+func milliseconds(d time.Duration) float64 { return microseconds(d) / 1000 }
 
 func (e estate) startServers(ctx context.Context, proxy *lab.Host) error {
 	l := proxy.Lab
@@ -142,18 +166,17 @@ func (e estate) startServers(ctx context.Context, proxy *lab.Host) error {
 	return errors.Join(errs...)
 }
 
-func (e estate) startHAProxy(ctx context.Context, l *lab.Lab) error {
+func (e estate) startHAProxy(ctx context.Context, l *lab.Lab) (runningProxy, error) {
 	var sections strings.Builder
 	for i := range e.services {
 		fmt.Fprintf(&sections, "listen a%d\n  bind :%[1]d\n  server s3 %v:%[1]d inter 2s\n  server s4 %[3]v:%[1]d inter 2s\n",
 			firstServicePort+i, l.Host("s3").Addr4(), e.survivor(i))
 	}
-	_, err := rig.StartHAProxyWith(ctx, l.Host("haproxy"), sections.String(), []int{statefulPort}, l.Host("s1"), l.Host("s2"))
-	return err
+	process, err := rig.StartHAProxyWith(ctx, l.Host("haproxy"), sections.String(), []int{statefulPort}, l.Host("s1"), l.Host("s2"))
+	return runningProxy{process, "/s3 is DOWN", func() (time.Duration, error) { return 0, nil }}, err
 }
 
-// startGateway starts the gateway. failOver lets the stateful service's primary die, and returns the pause of an open connection.
-func (e estate) startGateway(ctx context.Context, l *lab.Lab, program string) (failOver func() (time.Duration, error), err error) {
+func (e estate) startGateway(ctx context.Context, l *lab.Lab, program string) (runningProxy, error) {
 	config := rig.Config{Program: program, Services: []rig.Service{{Name: "db", Ports: fmt.Sprint(statefulPort), Extra: "stateful: true"}}}
 	for i := range e.services {
 		config.Services = append(config.Services, rig.Service{
@@ -163,20 +186,21 @@ func (e estate) startGateway(ctx context.Context, l *lab.Lab, program string) (f
 	}
 	scene := rig.Scene{Lab: l}
 	if err := scene.Start(ctx, config); err != nil {
-		return nil, err
+		return runningProxy{}, err
 	}
-	return func() (time.Duration, error) {
+	failOver := func() (time.Duration, error) {
 		c, err := rig.Dial(ctx, l.Host("client"), netip.AddrPortFrom(lab.VIP4, statefulPort))
 		if err != nil {
 			return 0, err
 		}
 		defer c.Close()
-		if err := errors.Join(c.SetDeadline(time.Now().Add(time.Minute)), c.Ask("say before", "before")); err != nil {
+		if err := errors.Join(c.SetDeadline(time.Now().Add(deathLimit)), c.Ask("say before", "before")); err != nil {
 			return 0, err
 		}
 		_, err = l.Host("s1").PowerOff()
 		began := time.Now()
 		err = errors.Join(err, c.Ask("say after", "after"))
 		return time.Since(began), err
-	}, nil
+	}
+	return runningProxy{scene.Gateway.Process, "server=s3 from=up to=down", failOver}, nil
 }

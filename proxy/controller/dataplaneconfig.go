@@ -18,12 +18,23 @@ import (
 
 // dataplaneConfig translates the services' configuration and the host's routes for the data plane.
 type dataplaneConfig struct {
-	plane      serviceTable
-	services   []*catalog.Service
-	hasCluster bool
+	plane         serviceTable
+	services      []*catalog.Service
+	hasCluster    bool
+	atSourcePorts []*catalog.Service // the services whose ports overlap health.SourcePorts
 
 	routes     atomic.Pointer[route.Table] // written by the host
 	isStopping bool                        // Stop has begun, so new connections are refused; owned by the loop
+}
+
+func newDataplaneConfig(plane serviceTable, services []*catalog.Service, hasCluster bool) *dataplaneConfig {
+	c := &dataplaneConfig{plane: plane, services: services, hasCluster: hasCluster}
+	for _, s := range services {
+		if slices.ContainsFunc(s.Config.Ports, health.SourcePorts.Overlaps) {
+			c.atSourcePorts = append(c.atSourcePorts, s)
+		}
+	}
+	return c
 }
 
 // setServices writes the services to the data plane. It runs in the loop.
@@ -108,9 +119,8 @@ func (c *dataplaneConfig) sourceOfLegs(s *catalog.Service, shard *configs.Shard,
 		return netip.Addr{}
 	}
 	source := c.routes.Load().Source(&shard.VirtualIP, server)
-	for _, other := range c.services {
-		getsPacketsThere := slices.Contains(other.Destinations, source) || other.VIP == s.VIP && isAtSharedAddress(other)
-		if getsPacketsThere && slices.ContainsFunc(other.Config.Ports, health.SourcePorts.Overlaps) {
+	for _, other := range c.atSourcePorts {
+		if slices.Contains(other.Destinations, source) || other.VIP == s.VIP && isAtSharedAddress(other) {
 			return netip.Addr{} // the data plane would mistake the server's replies for client packets
 		}
 	}

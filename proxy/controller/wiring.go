@@ -74,7 +74,7 @@ func (c *Controller) addServices(routes *route.Table, setup control.Setup) (grou
 	c.tasks = newGoroutineGroup()
 	c.primaries = &primaryLog{loop: c.loop, log: c.log}
 	c.barrier = newReplicationBarrier(c.plane, c.plane.Replication(), c.log)
-	c.config = &dataplaneConfig{plane: c.plane, services: all, hasCluster: hasCluster}
+	c.config = newDataplaneConfig(c.plane, all, hasCluster)
 	c.config.routes.Store(routes)
 
 	rolesOf := map[string][]*shardRole{} // by virtual IP

@@ -28,7 +28,8 @@ func (s Stagger) plan(start time.Time, server int, interval time.Duration) (firs
 	}
 	rank := time.Duration(s.Before + server)
 	gap := min(regularGap, interval/time.Duration(s.Total))
-	return start.Add(rank * min(gap, startGap)), timetable{start.Add(-rank * gap), interval}
+	advance := (rank * gap).Truncate(regularGap) // checks that begin together cost the daemon only one wake-up
+	return start.Add(rank * min(gap, startGap)), timetable{start.Add(-advance), interval}
 }
 
 // after returns the first time in the timetable that is later than t.

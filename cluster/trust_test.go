@@ -71,6 +71,7 @@ func (*fakePlane) Announce(bool)                                 {}
 func (*fakePlane) NextChange() <-chan struct{}                   { return make(chan struct{}) }
 func (*fakePlane) Snapshot(func([]byte) bool)                    {}
 func (*fakePlane) Sessions(func([]byte) bool)                    {}
+func (*fakePlane) LacksDisk() bool                               { return false }
 func (*fakePlane) Eligibility() (election.Eligibility, []string) { return election.Eligible, nil }
 
 func (f *fakePlane) Activate(_ [][]byte, _ time.Duration, trust replica.TrustLevel) {

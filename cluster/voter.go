@@ -24,6 +24,12 @@ func votesPath(node configs.Node) string { return filepath.Join(node.StateDir, "
 // and must not come back if the node joins a cluster again.
 func RemoveVotes(node configs.Node) error { return os.RemoveAll(votesPath(node)) }
 
+// CheckDisk returns an error if a daemon could not open this node's votes for writing.
+func CheckDisk(node configs.Node) error { return statefile.CheckWritable(votesPath(node)) }
+
+// DiskProblem returns why this node cannot write its votes, or nil.
+func (m *LocalNode) DiskProblem() error { return m.votes.disk.Problem() }
+
 // readVotes returns the record on a node's disk and changes nothing.
 func readVotes(node configs.Node) (record lease.VoterState, err error) {
 	content, err := statefile.Read(votesPath(node), statefile.DefaultSize)
@@ -47,6 +53,7 @@ type persistentVoter struct {
 	reply func(node string, a lease.Reply)
 	voted chan struct{}   // wakes run
 	file  *statefile.File // nil until open; a cluster without leases needs no file
+	disk  statefile.DiskHealth
 
 	mu    sync.Mutex
 	voter *lease.Voter // guarded by mu
@@ -79,6 +86,8 @@ func (v *persistentVoter) vote(node string, r lease.Request) {
 
 // run keeps the file up to date until ctx ends. It repeats a failed write at each heartbeat and logs the first failure.
 func (v *persistentVoter) run(ctx context.Context) {
+	probes := time.NewTicker(statefile.ProbeInterval)
+	defer probes.Stop()
 	for isFailing := false; ctx.Err() == nil; {
 		err := v.save()
 		if err != nil && !isFailing {
@@ -93,6 +102,8 @@ func (v *persistentVoter) run(ctx context.Context) {
 		case <-ctx.Done():
 		case <-voted:
 		case <-retry:
+		case <-probes.C:
+			v.disk.Probe(votesPath(v.cfg.Node))
 		}
 	}
 }
@@ -105,7 +116,7 @@ func (v *persistentVoter) save() error {
 	if !isNeeded {
 		return nil
 	}
-	if err := v.write(record); err != nil {
+	if err := v.disk.Track(func() error { return v.write(record) }); err != nil {
 		v.mu.Lock()
 		defer v.mu.Unlock()
 		v.voter.FailWrite()

@@ -19,6 +19,8 @@ import (
 // decisionsFile is the file that stores the decisions about all servers. The state writer writes it.
 type decisionsFile struct {
 	file       *statefile.File
+	path       string
+	disk       statefile.DiskHealth
 	unsaved    chan struct{} // signals the state writer that there are decisions to write
 	isWriteDue atomic.Bool   // see writeLater
 
@@ -40,7 +42,7 @@ func openDecisions(node configs.Node) (*decisionsFile, error) {
 	if err := file.Sync(); err != nil { // a decision takes effect only when it is on disk
 		return nil, errors.Join(err, file.Close())
 	}
-	return &decisionsFile{file: file, unsaved: make(chan struct{}, 1)}, nil
+	return &decisionsFile{file: file, path: decisionsPath(node), unsaved: make(chan struct{}, 1)}, nil
 }
 
 func decisionsPath(node configs.Node) string { return filepath.Join(node.StateDir, "servers") }

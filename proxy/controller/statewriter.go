@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sttcp/proxy/servers"
+	"sttcp/takeover/statefile"
 )
 
 const (
@@ -41,14 +42,22 @@ func (w *stateWriter) reserve(voters []string) error {
 
 // run writes the decisions whenever they have changed, until ctx ends.
 func (w *stateWriter) run(ctx context.Context) {
-	for {
+	probes := time.NewTicker(statefile.ProbeInterval)
+	defer probes.Stop()
+	for isFailing := false; ; {
 		select {
 		case <-ctx.Done():
 			return
+		case <-probes.C:
+			w.file.disk.Probe(w.file.path)
+			continue
 		case <-w.file.unsaved:
 		}
-		if err := w.write(); err != nil {
+		err := w.write()
+		if err != nil && !isFailing {
 			w.log.Error("decisions about servers cannot be written to disk; changes to the servers of stateful services are delayed", "error", err)
+		}
+		if isFailing = err != nil; isFailing {
 			time.AfterFunc(writeRetry, w.file.writeSoon)
 		}
 	}
@@ -88,7 +97,7 @@ func (w *stateWriter) write(preferred ...servers.Decisions) error {
 	if err != nil {
 		return err
 	}
-	if err := w.file.file.Write(encoded); err != nil {
+	if err := w.file.disk.Track(func() error { return w.file.file.Write(encoded) }); err != nil {
 		return err
 	}
 	noteStored := func(isStored func(*group) bool) {

@@ -29,7 +29,8 @@ func (c *Controller) Reporter() *status.Reporter {
 		IsConfirmed: func(s *catalog.Service, server int, since time.Time) bool {
 			return c.services.withID(s.ID).health.IsConfirmed(server, since)
 		},
-		IsLocal: func(server netip.Addr) bool { return c.config.routes.Load().IsLocal(server) },
+		DiskProblem: c.decisions.disk.Problem,
+		IsLocal:     func(server netip.Addr) bool { return c.config.routes.Load().IsLocal(server) },
 		ShardFindings: func() []status.Finding {
 			return slices.Concat(c.shards.routeFindings(), conflictFindings(c.services, c.plane.Conflicts()))
 		},

@@ -177,10 +177,11 @@ func (s *hardState) newRecord() pendingDiskWrite {
 	return pendingDiskWrite{number: s.decided.Number + 1}
 }
 
-func (w *pendingDiskWrite) exists() bool { return w.number != 0 }
+func (w pendingDiskWrite) exists() bool    { return w.number != 0 }
+func (w pendingDiskWrite) isPending() bool { return w.exists() && w.storedAt.IsZero() }
 
 func (w *pendingDiskWrite) onDecisionsStored(number uint64, now time.Time) {
-	if w.exists() && w.number <= number && w.storedAt.IsZero() {
+	if w.isPending() && w.number <= number {
 		w.storedAt = now
 	}
 }

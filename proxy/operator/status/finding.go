@@ -123,6 +123,8 @@ var (
 	WorkerFailed = defineKind("worker_failed", SeverityNotice, Relayed)
 	// A setting of the host keeps the gateway from working.
 	HostSetting = defineKind("host_setting", SeverityNotice)
+	// The node cannot write to its state_dir.
+	DiskFailed = defineKind("disk_failed", SeverityWarning, Relayed, FailsDoctor)
 	// The configuration has a warning.
 	ConfigWarning = defineKind("config_warning", SeverityPermanent)
 	// The last reload failed and was rolled back.

@@ -38,7 +38,8 @@ type ReporterInputs struct {
 	// LagLimit returns how long a service's clients currently wait for a silent program.
 	LagLimit func(*catalog.Service) time.Duration
 	// IsLocal reports whether a server's address belongs to this host.
-	IsLocal func(server netip.Addr) bool
+	DiskProblem func() error // see Reporter.DiskProblem
+	IsLocal     func(server netip.Addr) bool
 	// ShardFindings returns what keeps this gateway from serving its shards, or from taking over others.
 	ShardFindings func() []Finding
 	// IsOpen reports whether a connection in the table has not ended.
@@ -70,13 +71,32 @@ func NewReporter(reporterInputs ReporterInputs) *Reporter {
 // clients.
 func (r *Reporter) inventory() *inventory.Inventory {
 	connections := r.reporterInputs.QuickInventory(r.reporterInputs.States())
+	hasDisk := r.DiskProblem() == nil
 	for _, s := range connections.Services {
+		if !hasDisk && s.Config.NeedsDisk() && !s.IsStandby {
+			s.Redundancy = withoutDisk(s)
+		}
 		if s.Config.HasTermination() && !connections.Workers.Accepts() {
 			s.Redundancy = servers.Redundancy{Out: true, Reason: "no worker is accepting its clients", Help: "see sttcp events"}
 		}
 		s.Redundancy.Help += resyncAdvice(s, r.resyncs.of(s.Name))
 	}
 	return connections
+}
+
+// DiskProblem returns why the gateway cannot write its decisions about servers, or nil.
+func (r *Reporter) DiskProblem() error { return r.reporterInputs.DiskProblem() }
+
+// withoutDisk returns the redundancy of a service that needs the disk, while the disk has failed.
+func withoutDisk(s *state.Service) servers.Redundancy {
+	const help = "repair the disk of node.state_dir"
+	switch {
+	case s.AwaitsDisk:
+		return servers.Redundancy{Out: true, Reason: "clients wait for a decision that this gateway cannot write to its disk", Help: help}
+	case s.Redundancy.Protected || s.Redundancy.Unverified:
+		return servers.Redundancy{Reason: "this gateway could not write the failover to its disk", Help: help}
+	}
+	return s.Redundancy
 }
 
 // count returns the counts of the services, by their IDs.

@@ -165,6 +165,7 @@ func (p *fakeProxy) Counters() (datapath.Counters, error) {
 }
 
 func (*fakeProxy) Workers() *status.Workers { return nil }
+func (*fakeProxy) DiskProblem() error       { return nil }
 func (*fakeProxy) ResetFrom([]netip.Addr)   {}
 
 func (*fakeProxy) SetAddresses(configs.ResolvedAddresses) error { return nil }

@@ -7,6 +7,7 @@ import (
 	"reflect"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -28,6 +29,8 @@ type fakeDaemon struct {
 func (d fakeDaemon) HasStarted() bool { return d.hasStarted }
 
 type fakeProxy struct{ Proxy }
+
+func (fakeProxy) DiskProblem() error { return nil }
 
 func (p *fakeProxy) Services() []status.Service {
 	return []status.Service{{Name: "web", Connections: 5, Accepted: 7}, {Name: "ssh", Frozen: true, FreezeID: "7"}}
@@ -88,12 +91,14 @@ func TestBackendStatus(t *testing.T) {
 
 // fakeCluster has two gateways and two other nodes. It records switchovers.
 type fakeCluster struct {
-	vips  []cluster.VirtualIP
-	nodes []cluster.Node
-	moved []string
+	diskProblem error
+	vips        []cluster.VirtualIP
+	nodes       []cluster.Node
+	moved       []string
 }
 
 func (c *fakeCluster) VirtualIPs() []cluster.VirtualIP { return c.vips }
+func (c *fakeCluster) DiskProblem() error              { return c.diskProblem }
 func (c *fakeCluster) Nodes() []cluster.Node           { return c.nodes }
 
 func (c *fakeCluster) Switchover(vip, to string) error {
@@ -148,12 +153,13 @@ func TestStatusInACluster(t *testing.T) {
 // TestFindingsInACluster checks that the status has a finding for each gap in the protection of connections.
 func TestFindingsInACluster(t *testing.T) {
 	for want, change := range map[string]func(*fakeCluster){
-		"virtual IP front: no gateway is active":         func(c *fakeCluster) { c.vips[0].Active = "" },
-		"virtual IP front: no second gateway is in sync": func(c *fakeCluster) { c.vips[0].Synced = []string{"g2"} },
-		"of the daemon on g2, but not of that host":      func(c *fakeCluster) { c.nodes[0].Alive = false },
-		"node g2: its configuration differs":             func(c *fakeCluster) { c.nodes[1].ConfigMatches = false },
-		"the node at 10.9.0.3:7946 is also called g2":    func(c *fakeCluster) { c.nodes[1].Namesake = "10.9.0.3:7946" },
-		"node g2 has no connection to this node":         func(c *fakeCluster) { c.nodes[1].Connected = false },
+		"virtual IP front: no gateway is active":           func(c *fakeCluster) { c.vips[0].Active = "" },
+		"virtual IP front: no second gateway is in sync":   func(c *fakeCluster) { c.vips[0].Synced = []string{"g2"} },
+		"of the daemon on g2, but not of that host":        func(c *fakeCluster) { c.nodes[0].Alive = false },
+		"cannot write to its disk (read-only file system)": func(c *fakeCluster) { c.diskProblem = syscall.EROFS },
+		"node g2: its configuration differs":               func(c *fakeCluster) { c.nodes[1].ConfigMatches = false },
+		"the node at 10.9.0.3:7946 is also called g2":      func(c *fakeCluster) { c.nodes[1].Namesake = "10.9.0.3:7946" },
+		"node g2 has no connection to this node":           func(c *fakeCluster) { c.nodes[1].Connected = false },
 	} {
 		c := newFakeCluster()
 		change(c)

@@ -1,18 +1,23 @@
 package reload
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
 	"slices"
 	"strings"
 
+	"golang.org/x/sys/unix"
+
+	"sttcp/cluster"
 	"sttcp/cluster/link"
 	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/hostnames"
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/configs"
+	"sttcp/proxy/controller"
 	"sttcp/proxy/termination/supervisor"
 	"sttcp/takeover/announce"
 	"sttcp/takeover/vip"
@@ -28,6 +33,9 @@ func Check(cfg *configs.Config, fixed []string, liveState LiveState) error {
 	}
 	if err := CheckState(cfg); err != nil {
 		return err
+	}
+	if err := checkDisks(cfg); err != nil {
+		return fmt.Errorf("the next daemon could not write its state: %w; repair the file system, and reload again", err)
 	}
 	running, isGateway, err := runstate.Read(cfg.Node)
 	if !isGateway {
@@ -78,6 +86,14 @@ func checkFiles(cfg *configs.Config) error {
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
+}
+
+// checkDisks returns an error if a file system has failed while this daemon had its files open.
+func checkDisks(cfg *configs.Config) error {
+	if err := unix.Access(cfg.Node.RunDir, unix.W_OK); errors.Is(err, unix.EROFS) {
+		return fmt.Errorf("%s: %w", cfg.Node.RunDir, err)
+	}
+	return cmp.Or(controller.CheckDisk(cfg.Node), cluster.CheckDisk(cfg.Node))
 }
 
 // checkPlacements returns an error if a reload would end connections, because they would belong to other shards.

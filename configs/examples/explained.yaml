@@ -150,7 +150,7 @@ virtual_ips:  # (none)
     # Example: source_addresses: [10.9.0.104/30]
     source_addresses: [10.9.0.104/30]  # (none)
 
-    # Experimental; read FAILURES.md first. If true, all gateways have the virtual IP at the same time, and your routers spread
+    # Read FAILURES.md first. If true, all gateways have the virtual IP at the same time, and your routers spread
     # the traffic over them (ECMP). The gateways divide the `source_addresses` among themselves. Each source address with its
     # connections is called a shard. Such a virtual IP cannot have an FTP service.
     # Example: spread: true, source_addresses: [10.6.1.0/30], prefer: [g1, g2], addresses: [{address: 10.6.0.100,

@@ -143,7 +143,7 @@ func TestErrorsNameTheOverride(t *testing.T) {
 		`STTCP_NODE_NAMES: unknown key`:                                         {keys: named, environment: "STTCP_NODE_NAMES=g2"},
 		`STTCP_NODE: unknown key`:                                               {keys: named, environment: "STTCP_NODE=g2"},
 		`sttcp.env: STTCP_LOG_LEVELS: unknown key`:                              {keys: named, environmentFile: "STTCP_LOG_LEVELS=info"},
-		`read sttcp.env, which needs lines such as`:                             {keys: named, environmentFile: "name is g1"},
+		`sttcp.env:1: expected = after the name`:                                {keys: named, environmentFile: "STTCP_NODE_NAME g1"},
 		`sttcp.yaml:8: node.role: expected gateway or witness`:                  {keys: "node: {role: boss}", flags: "--node-name g1"},
 		`sttcp.yaml:8: node: expected a map`:                                    {keys: "node: g1", flags: "--node-name g1"},
 		`or correct node.name in STTCP_NODE_NAME`:                               {environment: "STTCP_NODE_NAME=g9"},

@@ -8,12 +8,9 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"strings"
 	"syscall"
 
 	"golang.org/x/sys/unix"
-
-	"sttcp/configs"
 	"sttcp/takeover/listen"
 )
 
@@ -52,18 +49,4 @@ func removeStale(path string) error {
 		return os.Remove(path)
 	}
 	return fmt.Errorf("cannot replace %s (%w): remove it, or change admin.listen", path, err)
-}
-
-// ReadToken reads a token from a file that contains only one word. It fails if configs.ReadPrivate refuses the file, or if the file does
-// not contain exactly one word.
-func ReadToken(file string) (string, error) {
-	data, err := configs.ReadPrivate(file)
-	if err != nil {
-		return "", fmt.Errorf("read admin token: %w", err)
-	}
-	words := strings.Fields(string(data))
-	if len(words) != 1 {
-		return "", fmt.Errorf("read admin token: %s has %d words; it must contain exactly one long random word", file, len(words))
-	}
-	return words[0], nil
 }

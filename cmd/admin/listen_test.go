@@ -134,24 +134,3 @@ func TestTCPNeedsToken(t *testing.T) {
 		t.Error("idle clients without the token can keep the operator out")
 	}
 }
-
-func TestReadToken(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "token")
-	for text, want := range map[string]string{
-		"abc\n": "abc", "  abc  ": "abc", "": "has 0 words", " \n": "has 0 words", "a b": "has 2 words", "a\nb\n": "has 2 words",
-	} {
-		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		got, err := ReadToken(file)
-		if err != nil {
-			got = err.Error()
-		}
-		if !strings.Contains(got, want) || (err == nil) != (want == "abc") {
-			t.Errorf("%q gives %q, want %q", text, got, want)
-		}
-	}
-	if _, err := ReadToken(file + ".none"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("no file: %v", err)
-	}
-}

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/cmd/admin"
+	"sttcp/configs"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/servers"
 )
@@ -39,7 +40,7 @@ func onNodeOf(source *configInput, cmd *cobra.Command, f func(ctx context.Contex
 		word := ""
 		if *token != "" {
 			var err error
-			if word, err = admin.ReadToken(*token); err != nil {
+			if word, err = configs.ReadToken(*token); err != nil {
 				return err
 			}
 		}

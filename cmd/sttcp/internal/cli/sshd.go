@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 
@@ -104,12 +103,15 @@ func readSSHDConfig(file string, stdin io.Reader) (login.SSHDConfig, error) {
 	var input []byte
 	var err error
 	if file == "-" {
-		input, err = io.ReadAll(stdin)
+		input, err = configs.ReadAll(stdin)
 	} else {
-		input, err = os.ReadFile(file)
+		input, err = configs.ReadBytes(file)
 	}
 	if err != nil {
 		return login.SSHDConfig{}, err
+	}
+	if text, err := configs.DecodeText(input); err == nil { // otherwise it is an archive
+		input = text
 	}
 	return login.ReadSSHDConfig(input)
 }

@@ -13,6 +13,7 @@ import (
 	"sttcp/cmd/sttcp/internal/metrics"
 	"sttcp/cmd/sttcp/internal/page"
 	"sttcp/cmd/sttcp/internal/spread"
+	"sttcp/configs"
 )
 
 // Server serves a Backend.
@@ -28,7 +29,7 @@ func Serve(running context.Context, own *Backend, member *cluster.LocalNode, his
 	o := admin.Options{Log: log, Events: history, Virtual: cfg.VirtualAddresses(), ConfigFile: own.ConfigFile}
 	o.Network, o.Address = cfg.AdminAddr()
 	if o.Network != "unix" {
-		if o.Token, err = admin.ReadToken(cfg.Admin.TokenFile); err != nil {
+		if o.Token, err = configs.ReadToken(cfg.Admin.TokenFile); err != nil {
 			return nil, err
 		}
 	}

@@ -12,7 +12,6 @@ import (
 
 	"sttcp/cluster"
 	"sttcp/cluster/link"
-	"sttcp/cmd/admin"
 	"sttcp/cmd/sttcp/internal/hostnames"
 	"sttcp/cmd/sttcp/internal/node/host"
 	"sttcp/cmd/sttcp/internal/node/runstate"
@@ -74,7 +73,7 @@ func checkFixed(cfg *configs.Config, fixed []string) error {
 func checkFiles(cfg *configs.Config) error {
 	var errs []error
 	if network, _ := cfg.AdminAddr(); network != "unix" {
-		_, err := admin.ReadToken(cfg.Admin.TokenFile)
+		_, err := configs.ReadToken(cfg.Admin.TokenFile)
 		errs = append(errs, err)
 	}
 	if cfg.Cluster != nil {

@@ -1,0 +1,119 @@
+package configs
+
+import (
+	"strings"
+	"unicode/utf8"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// yamlValue is a value in the file.
+type yamlValue struct {
+	line  int
+	kind  yaml.Kind // 0: the key has no value
+	text  string    // the value of a scalar
+	items []*yamlValue
+	keys  map[string]*yamlValue
+
+	isOverride     bool // text is the value of a flag or variable, and may stand for a list
+	isDoubleQuoted bool // text may have had escapes
+}
+
+// A few lines with aliases can stand for billions of values. So the values have a limit too, for which each counts with valueSize and
+// its text.
+const (
+	maxExpandedSize = 4 * MaxFileSize
+	valueSize       = 16
+)
+
+// expander converts the parser's nodes to values. The library's Decode would do that in a time that grows with the square of a map's
+// size, and its errors would repeat values.
+type expander struct {
+	*errorCollector
+	isUTF8    bool                // the file is valid UTF-8, so a utf8.RuneError in a value is meant
+	size      int                 // of the values so far; see maxExpandedSize
+	enclosing map[*yaml.Node]bool // the aliases that are being expanded
+}
+
+// expand returns the value of a node, with its aliases and merges (<<) resolved. It returns nil after reporting an error.
+func (e *errorCollector) expand(root *yaml.Node, isUTF8 bool) *yamlValue {
+	x := expander{errorCollector: e, isUTF8: isUTF8, enclosing: map[*yaml.Node]bool{}}
+	value := x.value(root)
+	if x.size > maxExpandedSize {
+		e.on(1, "the file has too many values, if each alias counts as what it stands for; move some services to other gateways")
+	}
+	if len(e.problems) > 0 {
+		return nil
+	}
+	return value
+}
+
+func (x *expander) value(n *yaml.Node) *yamlValue {
+	v := &yamlValue{line: n.Line, kind: n.Kind, text: n.Value, isDoubleQuoted: n.Style&yaml.DoubleQuotedStyle != 0}
+	x.size += valueSize + len(n.Value)
+	switch {
+	case x.size > maxExpandedSize:
+	case x.enclosing[n]:
+		x.on(n.Line, "an alias stands for a value that contains the alias; remove it")
+	case n.Kind == yaml.AliasNode:
+		x.enclosing[n] = true
+		defer delete(x.enclosing, n)
+		return x.value(n.Alias)
+	case n.Kind == yaml.MappingNode:
+		v.keys = x.keys(n)
+	case n.Kind == yaml.SequenceNode:
+		for _, item := range n.Content {
+			v.items = append(v.items, x.value(item))
+		}
+	case n.Tag == "!!null":
+		return &yamlValue{line: n.Line}
+	case n.Tag == "!!binary": // base64, for bytes that are not UTF-8
+		if n.Decode(&v.text) != nil {
+			x.on(n.Line, "a value with !!binary is not valid base64")
+		}
+	case !x.isUTF8 && strings.ContainsRune(n.Value, utf8.RuneError):
+		x.on(n.Line, "the line has %s", describeOdd(string(utf8.RuneError)))
+	}
+	return v
+}
+
+// keys returns the keys of a map. Its own keys take precedence over merged ones.
+func (x *expander) keys(n *yaml.Node) map[string]*yamlValue {
+	keys := map[string]*yamlValue{}
+	for i := 0; i < len(n.Content) && x.size <= maxExpandedSize; i += 2 {
+		key, value := x.value(n.Content[i]), x.value(n.Content[i+1])
+		value.line = n.Content[i].Line // errors are reported on the key's line
+		switch first := keys[key.text]; {
+		case key.kind != yaml.ScalarNode:
+			x.on(value.line, "expected a word as the key; if the line is from a template, fill it in")
+		case first != nil:
+			x.on(value.line, "mapping key %q already defined at line %d", excerpt(key.text), first.line)
+		default:
+			keys[key.text] = value
+		}
+	}
+	if merged := keys["<<"]; merged != nil {
+		delete(keys, "<<")
+		x.merge(keys, merged)
+	}
+	return keys
+}
+
+// merge adds the keys of a map, or of a list of maps, unless they are already there.
+func (x *expander) merge(keys map[string]*yamlValue, merged *yamlValue) {
+	sources := merged.items
+	if merged.kind != yaml.SequenceNode {
+		sources = []*yamlValue{merged}
+	}
+	for _, source := range sources {
+		if source.kind != yaml.MappingNode && source.kind != yaml.AliasNode { // an alias is left only after another error
+			x.on(merged.line, "<< needs a map or a list of maps, such as <<: *defaults")
+		}
+		x.size += valueSize * len(source.keys) // nested merges copy a key many times
+		for key, value := range source.keys {
+			if keys[key] == nil {
+				keys[key] = value
+			}
+		}
+	}
+}

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"os"
 
 	"sttcp/configs"
 )
@@ -33,7 +32,7 @@ type Files struct {
 type File struct {
 	Key  string // the configuration key that names the file, such as "tls.sni[0].cert"
 	Path string
-	Data []byte
+	Data []byte // decoded by configs.ReadText
 }
 
 // KeyPair is a certificate with its private key.
@@ -87,15 +86,20 @@ func (r *fileReader) read(key, path string) *File {
 		return file
 	}
 	var err error
-	file.Data, err = os.ReadFile(path)
+	file.Data, err = configs.ReadText(path)
 	switch {
 	case path == "":
 		r.err = &configs.FileError{Key: key, Err: errors.New("is empty; give the path of a file")}
 	case errors.Is(err, fs.ErrNotExist):
 		r.err = file.errorf("does not exist; create the file or correct the path")
-	case err != nil:
+	case errors.Is(err, fs.ErrPermission):
 		r.err = file.errorf("cannot be read: %w; use a file owned by the gateway's user (systemd: root, outside /home and /root)",
 			errors.Unwrap(err))
+	case errors.Is(err, configs.ErrNotText):
+		r.err = file.errorf("cannot be read: %w, or convert it to PEM (from DER: openssl x509 -inform der; from PKCS #12: openssl pkcs12 -nodes)",
+			errors.Unwrap(err))
+	case err != nil:
+		r.err = file.errorf("cannot be read: %w", errors.Unwrap(err))
 	}
 	return file
 }

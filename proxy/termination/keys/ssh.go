@@ -2,16 +2,12 @@ package keys
 
 import (
 	"bytes"
-	"crypto/ed25519"
 	"errors"
 	"fmt"
-	"net"
 	"net/netip"
 	"slices"
-	"strings"
 
 	"golang.org/x/crypto/ssh"
-	"golang.org/x/crypto/ssh/knownhosts"
 
 	"sttcp/configs"
 )
@@ -34,8 +30,6 @@ type KnownServer struct {
 	Port     uint16   // 0 means every port of the service
 	Keys     [][]byte // in the format of RFC 4253, 6.6
 }
-
-const sshPort = 22
 
 // LoadSSH reads and parses the files of a service with `ssh`.
 func LoadSSH(service *configs.Service) (*SSH, error) {
@@ -121,6 +115,9 @@ func (f *Files) SSH() (*SSH, error) {
 const makeKey = "ssh-keygen -t ed25519 -N '' -f FILE"
 
 func (f *File) signer() (ssh.Signer, error) {
+	if _, err := f.blocks(); err != nil {
+		return nil, err
+	}
 	signer, err := ssh.ParsePrivateKey(f.Data)
 	var encrypted *ssh.PassphraseMissingError
 	switch {
@@ -168,47 +165,4 @@ func (f *Files) knownKeys(address netip.AddrPort, hostName string) (all []ssh.Pu
 		}
 	}
 	return all
-}
-
-// knownServers looks up each server of a service in a known_hosts file, by the address or host name in the configuration.
-func knownServers(file *File, service *configs.Service) (all []KnownServer, err error) {
-	verify, err := knownhosts.New(file.Path)
-	if err != nil {
-		return nil, file.errorf("cannot be parsed (%w); correct the line", err)
-	}
-	for _, server := range service.Servers {
-		address := service.ServerAddr(server)
-		found := keysAt(file, verify, server.Host, address.Port())
-		if found == nil { // as ssh does
-			found = keysAt(file, verify, server.Host, sshPort)
-		}
-		if found == nil {
-			return nil, file.errorf("has no host key for the address of server %s; add it, and compare it with the server's own: "+
-				"ssh-keyscan -p %d %s >>%s", server.Name, address.Port(), server.Host, file.Path)
-		}
-		all = append(all, KnownServer{server.HostName(), server.Address, server.Port, found})
-	}
-	return all, nil
-}
-
-// keysAt returns the host keys that a known_hosts file accepts for a host. verify must be the callback for that file.
-func keysAt(file *File, verify ssh.HostKeyCallback, host string, port uint16) (encoded [][]byte) {
-	address := net.JoinHostPort(host, fmt.Sprint(port))
-	try := func(key ssh.PublicKey) error { return verify(address, &net.TCPAddr{}, key) }
-	stranger, _ := ssh.NewPublicKey(make(ed25519.PublicKey, ed25519.PublicKeySize)) // the type and size are valid
-	mismatch, ok := errors.AsType[*knownhosts.KeyError](try(stranger))              // the error lists the lines for the address
-	if !ok {
-		return nil
-	}
-	isAuthority := map[int]bool{} // by line number; knownhosts would mistake a CA's key for a host key
-	for i, line := range strings.Split(string(file.Data), "\n") {
-		isAuthority[i+1] = strings.HasPrefix(strings.TrimSpace(line), "@cert-authority")
-	}
-	for _, known := range mismatch.Want {
-		isRevoked := try(known.Key) != nil
-		if !isAuthority[known.Line] && !isRevoked {
-			encoded = append(encoded, known.Key.Marshal())
-		}
-	}
-	return encoded
 }

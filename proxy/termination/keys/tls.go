@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"crypto/tls"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"regexp"
@@ -232,38 +231,13 @@ func (p *KeyPair) parse() (tls.Certificate, error) {
 	if encryptedPEM.Match(p.Key.Data) {
 		return tls.Certificate{}, p.Key.errorf("has a passphrase; make a copy without one: openssl pkey -in %s -out FILE", p.Key.Path)
 	}
+	if _, err := p.Key.blocks(); err != nil {
+		return tls.Certificate{}, err
+	}
 	certificate, err := tls.X509KeyPair(p.Cert.Data, p.Key.Data)
 	if err != nil {
 		return tls.Certificate{}, p.Key.errorf("does not match the certificate %s (%w); "+
 			"use the private key for that file's first certificate, in PEM", p.Cert.Path, err)
 	}
 	return certificate, nil
-}
-
-// certificates returns the certificates of a PEM file. There is at least one.
-func (f *File) certificates() (all []*x509.Certificate, err error) {
-	for block, rest := pem.Decode(f.Data); block != nil; block, rest = pem.Decode(rest) {
-		if block.Type != "CERTIFICATE" {
-			continue
-		}
-		certificate, err := x509.ParseCertificate(block.Bytes)
-		if err != nil {
-			return nil, f.errorf("has a certificate that cannot be used (%w); replace or remove certificate %d", err, len(all)+1)
-		}
-		all = append(all, certificate)
-	}
-	if len(all) == 0 {
-		return nil, f.errorf("has no certificate; use a PEM file with BEGIN CERTIFICATE (from DER: openssl x509 -inform der)")
-	}
-	return all, nil
-}
-
-// pool returns the CA certificates in a PEM file. It skips certificates that it cannot parse, because a system bundle may
-// contain some.
-func (f *File) pool() (*x509.CertPool, error) {
-	pool := x509.NewCertPool()
-	if !pool.AppendCertsFromPEM(f.Data) {
-		return nil, f.errorf("has no certificate; use a PEM file with the CA certificates")
-	}
-	return pool, nil
 }

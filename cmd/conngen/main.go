@@ -136,7 +136,7 @@ func (g *generator) writeStructs() error {
 		}
 		g.names[all[i]] = "Raw" + camel(name)
 	}
-	formatter := btf.GoFormatter{Names: g.names, Identifier: camel}
+	formatter := btf.GoFormatter{Names: g.names, Identifier: fieldName}
 	for _, s := range all {
 		g.withEnums(s, "")
 		declaration, err := formatter.TypeDeclaration(g.names[s], s)
@@ -171,6 +171,15 @@ func find(text, pattern string) string {
 		return match[1]
 	}
 	return ""
+}
+
+// fieldName returns the Go name of a struct's field. Padding gets none: it shrinks when a field is added, and gob refuses a trace in
+// which a named array has another length.
+func fieldName(name string) string {
+	if name == "padding" {
+		return "_"
+	}
+	return camel(name)
 }
 
 // camel turns lost_reason and LOST_REASON into LostReason.

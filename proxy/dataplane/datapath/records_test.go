@@ -144,7 +144,7 @@ func TestHandoverIsComplete(t *testing.T) {
 		switch v.Kind() {
 		case reflect.Struct:
 			for i := range v.NumField() {
-				if field := v.Type().Field(i).Name; field != "_" && field != "Padding" {
+				if field := v.Type().Field(i).Name; field != "_" {
 					check(name+"."+field, v.Field(i))
 				}
 			}

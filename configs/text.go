@@ -84,7 +84,7 @@ func readError(path string, cause error) error {
 func DecodeText(data []byte) ([]byte, error) {
 	marks := runes.Predicate(func(r rune) bool { return r == byteOrderMark })
 	text, _, err := transform.Bytes(transform.Chain(unicode.BOMOverride(transform.Nop), runes.Remove(marks)), data)
-	if bytes.IndexByte(text, 0) >= 0 { // a parser could skip such a part, for example UTF-16 that PowerShell has appended
+	if bytes.IndexByte(text, 0) >= 0 { // a parser could skip such a part, for example UTF-16 that a Windows shell has appended
 		return nil, ErrNotText
 	}
 	return text, err

@@ -24,7 +24,7 @@ func savedAs(t *testing.T, text string) string {
 	return path
 }
 
-// inUTF16 encodes a text as PowerShell does. It writes the mark for a new file, but not when it appends.
+// inUTF16 encodes a text as a Windows shell does. It writes the mark for a new file, but not when it appends.
 func inUTF16(text string, hasMark bool) string {
 	if hasMark {
 		text = "\ufeff" + text

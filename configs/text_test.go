@@ -62,6 +62,7 @@ func TestFormsOfAConfiguration(t *testing.T) {
 		"trailing blanks":      strings.ReplaceAll(clean, "\n", " \t\n"),
 		"Latin-1 in a comment": "# M\xfcnchen \xa0\n" + clean,
 		"odd space in comment": clean + "drain: 30s # 30\u00a0s\u00a0\n",
+		"False":                clean + "    stateful: False\n",
 		"marks of a document":  "---\n" + clean + "...\n# the end\n",
 	} {
 		got, err := Parse("f.yaml", []byte(text), HostChecks{})

@@ -47,7 +47,7 @@ func TestStoredDecisions(t *testing.T) {
 		f, err := openDecisions(node)
 		labtest.Must(t, err)
 		labtest.Must(t, CheckDecisions(node), f.read(node, nil), f.file.Close())
-		// Version 0.4 drained a server that hangs, and marked it with this key. Now such a server is only down, which "down": "hangs" says.
+		// Version 0.4 drained a server that hangs, and marked it with this key. Now such a server is only down, as its key "down" says.
 		fixtures.Compare(t, stored, f.inherited, "programs.hangs")
 
 		// Compare does not notice if two fields swap their keys.

@@ -22,6 +22,7 @@ var forms = map[string]func(parts ...[]byte) []byte{
 		return must(unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().Bytes(slices.Concat(parts...)))
 	},
 	"blanks and CRLF":  func(parts ...[]byte) []byte { return replaced(slices.Concat(parts...), "\n", " \t\r\n") },
+	"CR":               func(parts ...[]byte) []byte { return replaced(slices.Concat(parts...), "\n", "\r") },
 	"no final newline": func(parts ...[]byte) []byte { return bytes.TrimSpace(slices.Concat(parts...)) },
 	"comments": func(parts ...[]byte) []byte {
 		return bytes.Join(parts, []byte("\n# M\xfcnchen\n# -----BEGIN CERTIFICATE-----\n    Subject: FRONT-END CA\n"))

@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"regexp"
 
 	"sttcp/configs"
 )
@@ -77,6 +78,9 @@ func (f *File) publicError() error {
 	return f.errorf("can be read by all users; chmod 600 %s, and replace the key if others have accounts here", f.Path)
 }
 
+// lineEnd matches the line ends other than LF. The parsers would take a file with only CR for one line.
+var lineEnd = regexp.MustCompile(`\r\n?`)
+
 // fileReader reads files and keeps the first error.
 type fileReader struct{ err error }
 
@@ -85,8 +89,8 @@ func (r *fileReader) read(key, path string) *File {
 	if r.err != nil {
 		return file
 	}
-	var err error
-	file.Data, err = configs.ReadText(path)
+	text, err := configs.ReadText(path)
+	file.Data = lineEnd.ReplaceAll(text, []byte("\n"))
 	switch {
 	case path == "":
 		r.err = &configs.FileError{Key: key, Err: errors.New("is empty; give the path of a file")}

@@ -191,6 +191,18 @@ tests:
 
   - interval: 1m
     input_series:
+      - {series: 'sttcp_findings{job="sttcp", instance="g1", kind="disk_failed"}', values: '0x20 1x20'}
+      - {series: 'sttcp_findings{job="sttcp", instance="g2", kind="no_standby"}', values: '1x41'}
+    alert_rule_test:
+      - {alertname: SttcpDiskFails, eval_time: 20m}
+      - alertname: SttcpDiskFails
+        eval_time: 41m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: sttcp, instance: g1}
+            exp_annotations: {summary: "g1 cannot write to its disk, so it can neither record a stale server nor vote."}
+
+  - interval: 1m
+    input_series:
       - {series: 'sttcp_node_alive{job="sttcp", instance="g1", node="g3"}', values: '1x20 0x20'}
       - {series: 'sttcp_node_alive{job="sttcp", instance="g2", node="g3"}', values: '1x20 0x20'}
     alert_rule_test:

@@ -64,6 +64,11 @@ func (su *externalState) find() (found servers.ExternalState) {
 	return found
 }
 
+// dependsOn reports whether the health of a service's servers affects the external state; see missesServer.
+func (su *externalState) dependsOn(s *service) bool {
+	return len(su.known.Unheard) > 0 && s.Config.Traits().MirrorsFiles
+}
+
 // missesServer reports whether an FTP or SSH server fails this gateway's checks.
 func (su *externalState) missesServer() bool {
 	for _, s := range su.services {

@@ -192,6 +192,9 @@ type storedService struct {
 // shares a server with s if the match in ps.Groups shares none, or if s needs stateful decisions and that match is an unrelated
 // stateless service.
 func (ps PersistentState) find(s ServiceDecisions) (best storedService, exists bool) {
+	if same, isUnchanged := ps.findUnchanged(s); isUnchanged {
+		return same, true
+	}
 	best, exists = findIn(ps.Groups, s)
 	left, _ := findIn(ps.Prev, s)
 	isBystander := !best.Stateful && !s.Location.Overlaps(best.Location) // an unrelated service with the same server
@@ -200,6 +203,23 @@ func (ps PersistentState) find(s ServiceDecisions) (best storedService, exists b
 		return left, true
 	}
 	return best, exists
+}
+
+// findUnchanged returns the stored form of a stateless service that no edit has touched. It is a shortcut for a standby, which restores
+// all services at each decision of the active gateway, and could not score a thousand services against each other so often.
+func (ps PersistentState) findUnchanged(s ServiceDecisions) (same storedService, exists bool) {
+	if s.Stateful {
+		return same, false
+	}
+	for i := range ps.Groups {
+		group := &ps.Groups[i]
+		for svc := range group.Services {
+			if each := &group.Services[svc]; each.Location.Equal(s.Location) {
+				return storedService{*each, *group, svc}, slices.EqualFunc(each.Programs, s.Programs, catalog.Endpoints.Equal)
+			}
+		}
+	}
+	return same, false
 }
 
 // findIn returns the service in groups that is most similar to s. On a tie, the first wins.

@@ -1,0 +1,53 @@
+package hostnet
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// RouteFilter selects routes of the main table. A field that is 0 selects all.
+type RouteFilter struct {
+	Family    int
+	LinkIndex int
+	Protocol  netlink.RouteProtocol
+}
+
+// VisitRoutes calls visit with the selected routes of the main table, until visit returns false. Routes to the same network come in
+// order of preference.
+//
+// It takes seconds to read a full BGP table. So the kernel applies the filter, and sends no further routes once visit has returned false.
+func VisitRoutes(filter RouteFilter, visit func(netlink.Route) (wantsMore bool)) error {
+	h, err := netlink.NewHandle(unix.NETLINK_ROUTE)
+	if err != nil {
+		return fmt.Errorf("list routes: %w", err)
+	}
+	defer h.Close()
+	if err := h.SetStrictCheck(true); err != nil { // otherwise the kernel ignores the filter
+		return fmt.Errorf("list routes: %w", err)
+	}
+	wantsMore := true
+	request := &netlink.Route{Table: unix.RT_TABLE_MAIN, LinkIndex: filter.LinkIndex, Protocol: filter.Protocol}
+	err = h.RouteListFilteredIter(filter.Family, request, 0, func(r netlink.Route) bool {
+		if wantsMore = visit(r); !wantsMore {
+			h.Close() // otherwise package netlink would receive and discard the rest
+		}
+		return wantsMore
+	})
+	hasNoTable := errors.Is(err, unix.ENOENT) // the kernel creates the table with its first route
+	if err == nil || !wantsMore || hasNoTable || errors.Is(err, netlink.ErrDumpInterrupted) {
+		return nil
+	}
+	return fmt.Errorf("list routes: %w", err)
+}
+
+// HasRoute reports whether one of the selected routes of the main table matches.
+func HasRoute(filter RouteFilter, matches func(netlink.Route) bool) (hasRoute bool, err error) {
+	err = VisitRoutes(filter, func(r netlink.Route) bool {
+		hasRoute = matches(r)
+		return !hasRoute
+	})
+	return hasRoute, err
+}

@@ -1,7 +1,7 @@
 package vip
 
 import (
-	"net"
+	"cmp"
 	"net/netip"
 	"slices"
 	"sync"
@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/takeover/hostnet"
 )
 
 // AddrsOf returns all addresses that move between gateways with the given shards. For each shard, the addresses for clients
@@ -42,7 +43,7 @@ func addrsOf(shard *configs.Shard, readSubnets func() []subnet) (all []Addr) {
 	for _, source := range sources {
 		a := Addr{Address: source, Interface: shard.InterfaceFor(source)}
 		if i := slices.IndexFunc(subnets, func(s subnet) bool { return s.prefix.Contains(source) }); i >= 0 {
-			a.Interface = subnets[i].link
+			a.Interface = cmp.Or(subnets[i].linkName(), a.Interface)
 		}
 		all = append(all, a)
 	}
@@ -70,30 +71,41 @@ func OfHost() (all []configs.VIPAddress, err error) {
 		if a.protocol == Protocol || a.isTemporary || !a.ip.IsGlobalUnicast() || isListed {
 			continue
 		}
-		if link, err := netlink.LinkByIndex(a.index); err == nil { // otherwise the interface has just vanished
-			all = append(all, configs.VIPAddress{Address: a.ip, Interface: link.Attrs().Name})
+		if name := nameOf(a.index); name != "" {
+			all = append(all, configs.VIPAddress{Address: a.ip, Interface: name})
 		}
 	}
 	return all, err
 }
 
+// nameOf returns the name of an interface, or "" if it has just vanished.
+func nameOf(index int) string {
+	link, err := netlink.LinkByIndex(index)
+	if err != nil {
+		return ""
+	}
+	return link.Attrs().Name
+}
+
+// loopback is the index of lo in every network namespace.
+const loopback = 1
+
 // subnet is a network to which an interface of this host is connected.
 type subnet struct {
 	prefix netip.Prefix
-	link   string
+	// linkName returns the name of the interface, or "" if it has vanished. It asks the kernel on the first call, so that thousands of
+	// other interfaces cost nothing.
+	linkName func() string
 }
 
 // hostSubnets returns the subnets of the host's interfaces, the smallest first. It skips lo, and single addresses such as
 // virtual IPs.
 func hostSubnets() (all []subnet) {
-	addrs, _ := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	addrs, _ := hostnet.Addrs()
 	for _, a := range addrs {
 		prefix, err := netip.ParsePrefix(a.IPNet.String())
-		if err != nil || prefix.IsSingleIP() {
-			continue
-		}
-		if link, err := netlink.LinkByIndex(a.LinkIndex); err == nil && link.Attrs().Flags&net.FlagLoopback == 0 {
-			all = append(all, subnet{prefix, link.Attrs().Name})
+		if err == nil && !prefix.IsSingleIP() && a.LinkIndex != loopback {
+			all = append(all, subnet{prefix, sync.OnceValue(func() string { return nameOf(a.LinkIndex) })})
 		}
 	}
 	slices.SortStableFunc(all, func(a, b subnet) int { return b.prefix.Bits() - a.prefix.Bits() })

@@ -29,6 +29,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/takeover/hostnet"
 )
 
 // Protocol is the protocol number of the addresses that Ensure adds. The kernel itself uses 1 to 3
@@ -81,9 +82,9 @@ const Forever = math.MaxUint32 * time.Second
 // Lifetime returns the shortest time that one of the addresses has left on the host, rounded up to seconds, or Forever.
 // It returns 0 if the host has none of them.
 func Lifetime(addrs []Addr) (time.Duration, error) {
-	all, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
-	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
-		return Forever, fmt.Errorf("list addresses: %w", err)
+	all, err := hostnet.Addrs()
+	if err != nil {
+		return Forever, err
 	}
 	var lifetimes []time.Duration
 	for _, present := range all {
@@ -317,19 +318,19 @@ func find(link netlink.Link, a Addr) (*hostAddr, error) {
 }
 
 // list returns this host's addresses of one family, or all with AF_UNSPEC.
-func list(family int) (all []hostAddr, err error) {
-	req := nl.NewNetlinkRequest(unix.RTM_GETADDR, unix.NLM_F_DUMP)
-	req.AddData(nl.NewIfAddrmsg(family))
-	msgs, err := req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWADDR)
-	for range 10 { // try again, because a simultaneous change of an address interrupts the listing
-		if !errors.Is(err, netlink.ErrDumpInterrupted) {
-			break
-		}
-		msgs, err = req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWADDR)
-	}
+func list(family int) ([]hostAddr, error) {
+	all, err := hostnet.List(func() ([]hostAddr, error) { return dump(family) }, func(f hostAddr) hostAddr { return f })
 	if err != nil {
 		return nil, fmt.Errorf("list addresses: %w", err)
 	}
+	return all, nil
+}
+
+// dump is netlink.AddrList with the protocol numbers, which that function omits.
+func dump(family int) (all []hostAddr, err error) {
+	req := nl.NewNetlinkRequest(unix.RTM_GETADDR, unix.NLM_F_DUMP)
+	req.AddData(nl.NewIfAddrmsg(family))
+	msgs, err := req.Execute(unix.NETLINK_ROUTE, unix.RTM_NEWADDR)
 	for _, m := range msgs {
 		f, err := parse(m)
 		if err != nil {
@@ -337,7 +338,7 @@ func list(family int) (all []hostAddr, err error) {
 		}
 		all = append(all, f)
 	}
-	return all, nil
+	return all, err
 }
 
 // parse decodes an RTM_NEWADDR message.

@@ -16,6 +16,7 @@ import (
 	"sttcp/proxy/dataplane/datapath/netdev"
 	"sttcp/proxy/dataplane/datapath/relay"
 	"sttcp/proxy/types/conn"
+	"sttcp/takeover/hostnet"
 )
 
 // LookupInterface is the input interface that the data plane names when it looks up a route.
@@ -38,7 +39,7 @@ type Network struct {
 // Attach attaches the data plane to exactly these interfaces and ignores those that no longer exist. It returns the names of the interfaces
 // from which something else had detached the data plane. Call it in the gateway's network namespace.
 func (n *Network) Attach(ifindexes []int) (missing []string, err error) {
-	links, err := netdev.List(n.net)
+	links, err := hostnet.Links(n.net)
 	if err != nil {
 		return nil, fmt.Errorf("attach data plane: %w", err)
 	}

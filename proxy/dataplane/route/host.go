@@ -1,66 +1,59 @@
 package route
 
 import (
-	"errors"
-	"fmt"
 	"maps"
 	"math"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/vishvananda/netlink"
 
 	"sttcp/proxy/dataplane/datapath"
+	"sttcp/takeover/hostnet"
 )
 
-// maxRoutes is the largest main routing table that the gateway reads. A full BGP table would take seconds. With a larger table, and for
-// routes in other tables, the gateway sees a route's MTU only if it is set by `mtu lock`.
+// maxRoutes is the largest number of routes that the gateway reads for each IP version, because a full BGP table would take seconds. With
+// a larger main table, and for routes in other tables, the gateway sees the MTU of a route to clients only if it is set by `mtu lock`.
 const maxRoutes = 10000
 
-var errTooManyRoutes = errors.New("too many routes")
-
-// readForPlane sets t.ForPlane. It accepts an interrupted netlink dump, because Read runs again periodically and after each
-// change of an address.
-func (t *Table) readForPlane() error {
+// readForPlane sets t.ForPlane. addrs are the addresses of this host.
+func (t *Table) readForPlane(addrs []netlink.Addr) error {
 	t.ForPlane = map[netip.Prefix]datapath.Route{}
-	if !t.hasTooManyRoutes {
-		all, err := routeMTUs()
-		t.hasTooManyRoutes = errors.Is(err, errTooManyRoutes)
-		if err != nil && !t.hasTooManyRoutes {
-			return fmt.Errorf("list routes: %w", err)
+	families := []int{netlink.FAMILY_V4}
+	hasIPv6 := slices.ContainsFunc(addrs, func(a netlink.Addr) bool { return a.IP.To4() == nil })
+	if hasIPv6 { // a kernel without IPv6 would respond with all IPv4 routes
+		families = append(families, netlink.FAMILY_V6)
+	}
+	for _, family := range families {
+		all, err := routeMTUs(family)
+		if err != nil {
+			return err
 		}
 		maps.Copy(t.ForPlane, narrowRoutes(all))
 	}
-	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
-	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
-		return fmt.Errorf("list addresses: %w", err)
-	}
-	for _, a := range addresses {
+	for _, a := range addrs {
 		own := prefixOf(a.IPNet).Addr()
 		t.ForPlane[netip.PrefixFrom(own, own.BitLen())] = datapath.Route{IsLocal: true}
 	}
 	return nil
 }
 
-// routeMTUs returns the destinations in the main routing table, each with the MTU of its preferred route, or 0.
-func routeMTUs() (map[netip.Prefix]uint16, error) {
+// routeMTUs returns the destinations in the main routing table, each with the MTU of its preferred route, or 0. It returns none if there
+// are more than maxRoutes.
+func routeMTUs(family int) (map[netip.Prefix]uint16, error) {
 	all := map[netip.Prefix]uint16{}
-	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		err := netlink.RouteListFilteredIter(family, &netlink.Route{}, 0, func(r netlink.Route) bool {
-			to := prefixOf(r.Dst)
-			if _, hasBetter := all[to]; to.IsValid() && !hasBetter { // the kernel lists the lowest metric first
-				all[to] = uint16(min(ownMTU(r, to.Addr()), math.MaxUint16))
-			}
-			return len(all) <= maxRoutes
-		})
-		if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) {
-			return nil, err
+	err := hostnet.VisitRoutes(hostnet.RouteFilter{Family: family}, func(r netlink.Route) bool {
+		to := prefixOf(r.Dst)
+		if _, hasBetter := all[to]; to.IsValid() && !hasBetter {
+			all[to] = uint16(min(ownMTU(r, to.Addr()), math.MaxUint16))
 		}
-	}
+		return len(all) <= maxRoutes
+	})
 	if len(all) > maxRoutes {
-		return nil, errTooManyRoutes
+		return nil, nil
 	}
-	return all, nil
+	return all, err
 }
 
 // ownMTU returns the MTU that follows from the options `mtu` and `advmss` of a route, or 0 if it has neither.

@@ -18,6 +18,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/takeover/announce"
+	"sttcp/takeover/hostnet"
 )
 
 // ownInterfaces is the prefix of the names of the data plane's own interfaces.
@@ -30,10 +31,9 @@ type Table struct {
 	// ForPlane contains the host's addresses, and the routes with an MTU of their own.
 	ForPlane map[netip.Prefix]datapath.Route
 
-	routes           map[netip.Addr]route      // by the server's address
-	networks         map[string][]netip.Prefix // by the name of a virtual IP: the subnets that the gateway shares with its servers
-	clustered        bool
-	hasTooManyRoutes bool // the main routing table once exceeded maxRoutes, so it is not read again
+	routes    map[netip.Addr]route      // by the server's address
+	networks  map[string][]netip.Prefix // by the name of a virtual IP: the subnets that the gateway shares with its servers
+	clustered bool
 }
 
 // route describes how the gateway reaches a server.
@@ -48,14 +48,12 @@ type route struct {
 // Read looks up the interfaces and the routes to all servers. A server that has no route now keeps its route from prev, and its health
 // checks fail. For the first call, pass the zero Table.
 func Read(cfg *configs.Config, prev *Table) (*Table, error) {
-	all, err := links()
-	if err != nil {
+	all, linksErr := hostnet.Links(&netlink.Handle{})
+	addrs, addrsErr := hostnet.Addrs()
+	if err := errors.Join(linksErr, addrsErr); err != nil {
 		return nil, err
 	}
-	t := &Table{
-		routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{},
-		clustered: cfg.Cluster != nil, hasTooManyRoutes: prev.hasTooManyRoutes,
-	}
+	t := &Table{routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{}, clustered: cfg.Cluster != nil}
 	for _, link := range all {
 		if attrs := link.Attrs(); attrs.MasterIndex == 0 && !strings.HasPrefix(attrs.Name, ownInterfaces) {
 			t.Interfaces = append(t.Interfaces, attrs.Index)
@@ -63,22 +61,22 @@ func Read(cfg *configs.Config, prev *Table) (*Table, error) {
 	}
 	for vip, s := range cfg.Services() {
 		for _, server := range s.Servers {
-			t.add(vip, server.Address, prev)
+			t.add(vip, server.Address, addrs, prev)
 		}
 	}
-	if err := t.readForPlane(); err != nil {
+	if err := t.readForPlane(addrs); err != nil {
 		return nil, err
 	}
 	return t, nil
 }
 
-// add looks up the route to a server of a virtual IP, if it has an address.
-func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, prev *Table) {
+// add looks up the route to a server of a virtual IP, if it has an address. addrs are the addresses of this host.
+func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, addrs []netlink.Addr, prev *Table) {
 	if !server.IsValid() {
 		return
 	}
 	if _, isKnown := t.routes[server]; !isKnown {
-		found, err := routeTo(server)
+		found, err := routeTo(server, addrs)
 		if err != nil {
 			found = prev.routes[server]
 		}
@@ -97,20 +95,8 @@ func (t *Table) HasSameRoutes(other *Table) bool {
 // InterfaceTo returns the index of the interface that leads to a server, or 0 if none is known.
 func (t *Table) InterfaceTo(server netip.Addr) int { return t.routes[server].index }
 
-// links returns the host's interfaces. If they change while the kernel lists them, it tries again.
-func links() ([]netlink.Link, error) {
-	all, err := netlink.LinkList()
-	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries <= 10; tries++ {
-		all, err = netlink.LinkList()
-	}
-	if err != nil {
-		return nil, fmt.Errorf("list interfaces: %w", err)
-	}
-	return all, nil
-}
-
-// routeTo asks the kernel for the route to a server.
-func routeTo(server netip.Addr) (r route, err error) {
+// routeTo asks the kernel for the route to a server. addrs are the addresses of this host.
+func routeTo(server netip.Addr, addrs []netlink.Addr) (r route, err error) {
 	routes, err := netlink.RouteGet(server.AsSlice())
 	if err != nil {
 		return r, err
@@ -132,14 +118,13 @@ func routeTo(server netip.Addr) (r route, err error) {
 		r.address = own.Unmap()
 		return r, nil
 	}
-	addrs, err := netlink.AddrList(link, netlink.FAMILY_ALL)
 	for _, a := range addrs {
-		if network := prefixOf(a.IPNet); network.Contains(server) {
+		if network := prefixOf(a.IPNet); a.LinkIndex == r.index && network.Contains(server) {
 			r.network, r.address = network, network.Addr()
 			break
 		}
 	}
-	return r, err
+	return r, nil
 }
 
 // Source returns the source address of packets from the data plane to a server, for `source: vip`. It is the first of these

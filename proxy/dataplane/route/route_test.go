@@ -1,7 +1,6 @@
 package route
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
@@ -98,21 +97,29 @@ func TestRead(t *testing.T) {
 	}
 }
 
+// TestMostRoutes checks that too many routes hide only the MTUs of their own table and IP version, and only while they exist.
 func TestMostRoutes(t *testing.T) {
 	h := labtest.EmptyHost(t)
-	commands := []string{"link set lo up"}
+	commands := []string{"link set lo up", "route add fd01::/64 dev lo mtu 1300", "route add 192.0.2.0/24 dev lo table 100"}
 	for i := range maxRoutes {
 		commands = append(commands, fmt.Sprintf("route add 10.%d.%d.0/24 dev lo mtu 1300", i/256, i%256))
 	}
-	var all map[netip.Prefix]uint16
-	read := func() (err error) {
-		all, err = routeMTUs()
-		return err
-	}
-	if err := errors.Join(h.IP("%s", strings.Join(commands, "\n")), h.Do(read)); err != nil || len(all) != maxRoutes {
-		t.Fatalf("got %d routes and %v, want %d", len(all), err, maxRoutes)
-	}
-	if err := errors.Join(h.IP("route add 192.0.2.0/24 dev lo"), h.Do(read)); !errors.Is(err, errTooManyRoutes) {
-		t.Errorf("with a further route: got %v, want %v", err, errTooManyRoutes)
+	table := &Table{}
+	for i, step := range []struct {
+		command string
+		narrow  int
+	}{
+		{strings.Join(commands, "\n"), maxRoutes + 1},
+		{"route add 192.0.2.0/24 dev lo", 1},
+		{"route del 192.0.2.0/24 dev lo", maxRoutes + 1},
+	} {
+		labtest.Must(t, h.IP("%s", step.command), h.Do(func() (err error) {
+			table, err = Read(&configs.Config{}, table)
+			return err
+		}))
+		const loopbackAddresses = 2
+		if got := len(table.ForPlane) - loopbackAddresses; got != step.narrow {
+			t.Errorf("step %d: the data plane gets %d routes, want %d", i, got, step.narrow)
+		}
 	}
 }

@@ -15,6 +15,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/dataplane/ipsec"
 	"sttcp/proxy/dataplane/route"
+	"sttcp/takeover/hostnet"
 )
 
 // The data plane's packets bypass the host's network stack. This file finds settings of that stack, such as NAT and IPsec,
@@ -196,7 +197,18 @@ func redirects(h *checkInput) (out []finding) {
 // leadsToClients reports whether the interface towards a server is also the interface of its virtual IP, or has a route to a router.
 func (ci *checkInput) leadsToClients(link string, s server) bool {
 	hasVirtualIP := slices.ContainsFunc(s.vip.Addresses, func(a configs.VIPAddress) bool { return a.Interface == link })
-	return hasVirtualIP || slices.ContainsFunc(routesBy(link, familyOf(s.Address)), func(r netlink.Route) bool { return r.Gw != nil })
+	return hasVirtualIP || hasRouter(link, familyOf(s.Address))
+}
+
+// hasRouter reports whether the main table has a route to a router on an interface.
+func hasRouter(name string, family int) bool {
+	link, err := netlink.LinkByName(name)
+	if err != nil {
+		return false
+	}
+	onLink := hostnet.RouteFilter{Family: family, LinkIndex: link.Attrs().Index}
+	found, _ := hostnet.HasRoute(onLink, func(r netlink.Route) bool { return r.Gw != nil || len(r.MultiPath) > 0 })
+	return found
 }
 
 // sendsRedirects6 reports whether the firewall lets ICMPv6 redirects out; IPv6 has no sysctl to disable them. It tests that

@@ -113,8 +113,8 @@ func TestAdviceForRouters(t *testing.T) {
 			}
 		}
 		err = errors.Join(err, shell(nft("filter", "output", "icmpv6 type nd-redirect drop")))
-		if now := lines(advice()...); strings.Contains(now, "warn") || !hasLearntRoute("eth0") {
-			t.Errorf("learnt route: %v\n%s", hasLearntRoute("eth0"), now)
+		if now := lines(advice()...); strings.Contains(now, "warn") || len(linksWithLearntRoutes()) == 0 {
+			t.Errorf("interfaces with learnt routes: %v\n%s", linksWithLearntRoutes(), now)
 		}
 		return err
 	})
@@ -137,7 +137,7 @@ func learnRouter() error {
 		const advertisement, lifetime = 134, 7 // the lifetime is in units of 256 s
 		_, err := router.IPv6PacketConn().WriteTo([]byte{advertisement, 6: lifetime, 15: 0}, &ipv6.ControlMessage{HopLimit: 255},
 			&net.IPAddr{IP: net.IPv6linklocalallnodes, Zone: "peer"})
-		if !hasLearntRoute("eth0") {
+		if len(linksWithLearntRoutes()) == 0 {
 			return fmt.Errorf("there is none (%v)", err)
 		}
 		return nil

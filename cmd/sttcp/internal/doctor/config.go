@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/takeover/hostnet"
 	"sttcp/takeover/vip"
 )
 
@@ -96,7 +97,7 @@ func hostNames(h *checkInput) (out []finding) {
 func (ci *checkInput) findLinks() []string {
 	var names []string
 	if ci.cfg == nil {
-		links, _ := netlink.LinkList()
+		links, _ := hostnet.Links(&netlink.Handle{})
 		for _, l := range links {
 			if l.Attrs().Flags&net.FlagUp != 0 {
 				names = append(names, l.Attrs().Name)

@@ -3,10 +3,11 @@ package doctor
 import (
 	"fmt"
 
+	"github.com/vishvananda/netlink"
+
 	"sttcp/proxy/dataplane/datapath/attach"
 	"sttcp/proxy/dataplane/datapath/netdev"
-
-	"github.com/vishvananda/netlink"
+	"sttcp/takeover/hostnet"
 )
 
 // offloads finds the harmful offloads that the gateway cannot switch off.
@@ -49,7 +50,7 @@ func bigTCP(h *checkInput) (out []finding) {
 	if h.isWitness() {
 		return nil
 	}
-	links, _ := netlink.LinkList() // offloads reports errors
+	links, _ := hostnet.Links(&netlink.Handle{}) // offloads reports errors
 	for _, link := range links {
 		if a := link.Attrs(); max(a.GROMaxSize, a.GROIPv4MaxSize) > usual {
 			out = append(out, warn(fmt.Sprintf("ip link set %s gro_max_size %d", a.Name, usual),

@@ -14,6 +14,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/dataplane/datapath"
+	"sttcp/takeover/hostnet"
 	"sttcp/takeover/vip"
 )
 
@@ -110,21 +111,18 @@ func (ci *checkInput) answersFor(a vip.Addr, link string) bool {
 		return false
 	}
 	filter, _ := ci.highest(link, "arp_filter")
-	return filter == 0 || preferredLink(a.Address) == link
+	return filter == 0 || ci.preferredLink(a.Address) == link
 }
 
 // preferredLink returns the interface of the route that the kernel takes to the network of an address.
-func preferredLink(a netip.Addr) string {
-	routes, _ := netlink.RouteList(nil, familyOf(a)) // routes to the same network are listed in order of preference
-	for _, r := range routes {
-		if r.Gw != nil || r.Dst == nil || !r.Dst.Contains(a.AsSlice()) {
-			continue
-		}
-		if link, err := netlink.LinkByIndex(r.LinkIndex); err == nil {
-			return link.Attrs().Name
-		}
+func (ci *checkInput) preferredLink(a netip.Addr) string {
+	subnets := ci.subnetsOf(a)
+	if len(subnets) == 0 {
+		return ""
 	}
-	return ""
+	network, _ := netip.AddrFromSlice(subnets[0].IP.Mask(subnets[0].Mask)) // the route to the address itself may be local
+	name, _ := outgoing(network)
+	return name
 }
 
 // enoughPorts is the number of ports that the advice of localPorts leaves to other programs.
@@ -181,32 +179,31 @@ func forwarding(h *checkInput) []finding {
 // a forwarding host would otherwise lose the routes from router advertisements.
 func (ci *checkInput) enableForwarding(family int, key string) string {
 	commands, notes := []string{}, "restrict the firewall's forward chain to what is needed"
-	links, _ := netlink.LinkList()
+	var links []netlink.Link
+	var hasLearntRoute map[int]bool
+	if family == unix.AF_INET6 {
+		links, _ = hostnet.Links(&netlink.Handle{})
+		hasLearntRoute = linksWithLearntRoutes()
+	}
 	for _, l := range links {
-		name := l.Attrs().Name
+		name, hasLearnt := l.Attrs().Name, hasLearntRoute[l.Attrs().Index]
 		accepts, _ := ci.sysctl(conf("ipv6", name, "accept_ra"))
 		switch {
-		case family != unix.AF_INET6:
-		case accepts == 1 && (slices.Contains(ci.links, name) || hasLearntRoute(name)):
+		case accepts == 1 && (slices.Contains(ci.links, name) || hasLearnt):
 			commands = append(commands, set(conf("ipv6", name, "accept_ra"), 2))
-		case accepts == 0 && hasLearntRoute(name):
+		case accepts == 0 && hasLearnt:
 			notes += "; first make the network manager keep learning routes on " + name + ", as IPv6AcceptRA=yes does"
 		}
 	}
 	return fmt.Sprintf("%s (%s)", strings.Join(append(commands, set(key, 1)), " && "), notes)
 }
 
-// hasLearntRoute reports whether an interface has a route from a router advertisement.
-func hasLearntRoute(link string) bool {
-	return slices.ContainsFunc(routesBy(link, unix.AF_INET6), func(r netlink.Route) bool { return r.Protocol == unix.RTPROT_RA })
-}
-
-// routesBy returns the routes of the main table that use an interface.
-func routesBy(name string, family int) []netlink.Route {
-	link, err := netlink.LinkByName(name)
-	if err != nil {
-		return nil
-	}
-	routes, _ := netlink.RouteList(link, family) // an interrupted list is still useful
-	return routes
+// linksWithLearntRoutes returns the indexes of the interfaces that have a route from a router advertisement.
+func linksWithLearntRoutes() map[int]bool {
+	links := map[int]bool{}
+	_ = hostnet.VisitRoutes(hostnet.RouteFilter{Family: unix.AF_INET6, Protocol: unix.RTPROT_RA}, func(r netlink.Route) bool {
+		links[r.LinkIndex] = true
+		return true
+	}) // an incomplete list is still useful
+	return links
 }

@@ -20,6 +20,7 @@ import (
 	"sttcp/proxy/dataplane/datapath/bpffs"
 	"sttcp/proxy/dataplane/datapath/netdev"
 	"sttcp/proxy/dataplane/datapath/relay"
+	"sttcp/takeover/hostnet"
 )
 
 // Hooks attaches the programs of one daemon to interfaces.
@@ -109,7 +110,7 @@ func (h Hooks) Attach(ifindex int) error {
 
 // ReplaceAll attaches this program wherever a previous daemon's program is attached.
 func (h Hooks) ReplaceAll() error {
-	links, err := netdev.List(h.net)
+	links, err := hostnet.Links(h.net)
 	if err != nil {
 		return fmt.Errorf("replace data plane: %w", err)
 	}

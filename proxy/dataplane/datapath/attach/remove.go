@@ -9,6 +9,7 @@ import (
 	"sttcp/proxy/dataplane/datapath/bpffs"
 	"sttcp/proxy/dataplane/datapath/netdev"
 	"sttcp/proxy/dataplane/datapath/relay"
+	"sttcp/takeover/hostnet"
 )
 
 // ownPairs are the veth pairs that a daemon of any version may have left behind. The kernel deletes the splitter together with
@@ -17,7 +18,7 @@ var ownPairs = [][2]string{{relay.OutName, relay.InName}, {"sttcp-cut", "sttcp-c
 
 // RemoveAll detaches the data plane from all interfaces and then deletes its veth pairs. It continues after an error.
 func RemoveAll(h *netlink.Handle, dir bpffs.Dir) (removed []string, err error) {
-	links, err := netdev.List(h)
+	links, err := hostnet.Links(h)
 	for _, l := range links {
 		isDetached, detachErr := Detach(h, dir, l.Attrs().Index)
 		err = errors.Join(err, detachErr)

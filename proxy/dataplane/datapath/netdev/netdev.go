@@ -1,4 +1,4 @@
-// Package netdev lists and configures network interfaces, and switches off the offloads that harm the data plane.
+// Package netdev configures network interfaces, and switches off the offloads that harm the data plane.
 package netdev
 
 import (
@@ -11,18 +11,6 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
-
-// List returns all interfaces.
-func List(h *netlink.Handle) ([]netlink.Link, error) {
-	links, err := h.LinkList()
-	for tries := 1; errors.Is(err, netlink.ErrDumpInterrupted) && tries <= 10; tries++ { // an interface was added or removed
-		links, err = h.LinkList()
-	}
-	if err != nil {
-		return nil, fmt.Errorf("list interfaces: %w", err)
-	}
-	return links, nil
-}
 
 // UnlessGone returns err, or nil if the error is that the interface no longer exists.
 func UnlessGone(err error) error {

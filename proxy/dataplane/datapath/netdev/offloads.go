@@ -7,6 +7,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"sttcp/takeover/hostnet"
 )
 
 // These features of an interface merge received segments into a packet that the data plane cannot forward.
@@ -72,7 +74,7 @@ type devices struct {
 }
 
 func listDevices(h *netlink.Handle, socket int) (all devices, err error) {
-	if all.links, err = List(h); err != nil {
+	if all.links, err = hostnet.Links(h); err != nil {
 		return all, err
 	}
 	all.ethtool, err = newEthtool(socket, "lo")

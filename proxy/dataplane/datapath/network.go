@@ -36,28 +36,56 @@ type Network struct {
 	pins     bpffs.Dir
 }
 
-// Attach attaches the data plane to exactly these interfaces and ignores those that no longer exist. It returns the names of the interfaces
-// from which something else had detached the data plane. Call it in the gateway's network namespace.
-func (n *Network) Attach(ifindexes []int) (missing []string, err error) {
+// attachAtOnce is the number of new optional interfaces to which one call of Attach attaches the data plane. For each tcx link, the kernel
+// waits for all processors, which takes about 15 ms. So a thousand VLANs would delay a start, or the return of a virtual IP, by 15 s.
+const attachAtOnce = 64
+
+// ErrMoreInterfaces means that Attach has left some optional interfaces for its next call, and that nothing has failed.
+var ErrMoreInterfaces = errors.New("more interfaces are waiting for the data plane")
+
+// Attach attaches the data plane to exactly the needed and the optional interfaces, and ignores those that no longer exist. It returns the
+// names of the interfaces from which something else had detached the data plane. Call it in the gateway's network namespace, and call it
+// again after ErrMoreInterfaces.
+func (n *Network) Attach(needed []int, optional ...int) (missing []string, err error) {
 	links, err := hostnet.Links(n.net)
 	if err != nil {
 		return nil, fmt.Errorf("attach data plane: %w", err)
 	}
-	headers, hadPlane := map[uint32]uint8{}, map[int]bool{n.vethPair.In: true}
+	wanted, hadPlane, isComplete := n.nextBatch(needed, optional)
+	headers := map[uint32]uint8{}
 	for _, l := range links {
-		if i := l.Attrs().Index; slices.Contains(ifindexes, i) {
+		if i := l.Attrs().Index; wanted[i] {
 			headers[uint32(i)] = linkHeaderOf(l)
-			hadPlane[i] = n.interfaces.Lookup(uint32(i), new(uint8)) == nil
 		}
 	}
 	headersErr := bpfmap.Replace(n.interfaces, headers)
-	added, err := n.hooks.AttachOnly(ifindexes, links)
+	added, err := n.hooks.AttachOnly(wanted, links)
 	for _, l := range added {
-		if hadPlane[l.Attrs().Index] {
+		if i := l.Attrs().Index; hadPlane[i] || i == n.vethPair.In {
 			missing = append(missing, l.Attrs().Name)
 		}
 	}
-	return missing, errors.Join(headersErr, err)
+	if err = errors.Join(headersErr, err); err == nil && !isComplete {
+		return missing, ErrMoreInterfaces
+	}
+	return missing, err
+}
+
+// nextBatch returns the interfaces that have the data plane after this call of Attach, and those of them that had it after the last call.
+func (n *Network) nextBatch(needed, optional []int) (wanted, hadPlane map[int]bool, isComplete bool) {
+	wanted, hadPlane = map[int]bool{}, map[int]bool{}
+	var unattached []int
+	for _, i := range slices.Concat(needed, optional) {
+		if n.interfaces.Lookup(uint32(i), new(uint8)) == nil {
+			wanted[i], hadPlane[i] = true, true
+		} else if !slices.Contains(needed, i) {
+			unattached = append(unattached, i)
+		}
+	}
+	for _, i := range slices.Concat(needed, unattached[:min(len(unattached), attachAtOnce)]) {
+		wanted[i] = true
+	}
+	return wanted, hadPlane, len(unattached) <= attachAtOnce
 }
 
 // linkHeaderOf returns an interface's value in the map `interfaces`.

@@ -26,8 +26,9 @@ const ownInterfaces = "sttcp-"
 
 // Table is a snapshot of the host's network configuration. It is immutable, so any goroutine may read it.
 type Table struct {
-	// Interfaces contains the indexes of the interfaces that need the data plane: all except members of a bridge or bond.
-	Interfaces []int
+	// The data plane runs on all interfaces except members of a bridge or bond. Needed contains the indexes of the interfaces that have a
+	// virtual IP or lead to a server. Optional contains the others, at which clients may arrive too.
+	Needed, Optional []int
 	// ForPlane contains the host's addresses, and the routes with an MTU of their own.
 	ForPlane map[netip.Prefix]datapath.Route
 
@@ -54,20 +55,41 @@ func Read(cfg *configs.Config, prev *Table) (*Table, error) {
 		return nil, err
 	}
 	t := &Table{routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{}, clustered: cfg.Cluster != nil}
-	for _, link := range all {
-		if attrs := link.Attrs(); attrs.MasterIndex == 0 && !strings.HasPrefix(attrs.Name, ownInterfaces) {
-			t.Interfaces = append(t.Interfaces, attrs.Index)
-		}
-	}
 	for vip, s := range cfg.Services() {
 		for _, server := range s.Servers {
 			t.add(vip, server.Address, addrs, prev)
 		}
 	}
+	t.sortInterfaces(cfg, all)
 	if err := t.readForPlane(addrs); err != nil {
 		return nil, err
 	}
 	return t, nil
+}
+
+// sortInterfaces sets t.Needed and t.Optional. Call it when the routes are known.
+func (t *Table) sortInterfaces(cfg *configs.Config, all []netlink.Link) {
+	isNeeded := map[string]bool{}
+	for _, toServer := range t.routes {
+		isNeeded[toServer.device] = true
+	}
+	for _, vip := range cfg.VirtualIPs {
+		if vip.IsHost { // it has an address on every interface
+			continue
+		}
+		for _, a := range vip.Addresses {
+			isNeeded[a.Interface] = true
+		}
+	}
+	for _, link := range all {
+		switch attrs := link.Attrs(); {
+		case attrs.MasterIndex != 0 || strings.HasPrefix(attrs.Name, ownInterfaces):
+		case isNeeded[attrs.Name]:
+			t.Needed = append(t.Needed, attrs.Index)
+		default:
+			t.Optional = append(t.Optional, attrs.Index)
+		}
+	}
 }
 
 // add looks up the route to a server of a virtual IP, if it has an address. addrs are the addresses of this host.

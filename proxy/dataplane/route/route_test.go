@@ -60,6 +60,9 @@ func TestRead(t *testing.T) {
 		t.Fatal(err)
 	}
 
+	if len(table.Needed) != 4 || len(table.Optional) != 1 {
+		t.Errorf("the needed interfaces are %v, and the optional ones %v; only `unused` is optional", table.Needed, table.Optional)
+	}
 	inCluster := *table
 	inCluster.clustered = true
 	for _, want := range servers {

@@ -708,7 +708,8 @@ int admit(struct __sk_buff *skb)
 /* The interfaces to which the data plane is attached, each with ETHERNET_HEADER or NO_LINK_HEADER. */
 struct {
 	__uint(type, BPF_MAP_TYPE_HASH);
-	__uint(max_entries, 1024);
+	__uint(map_flags, BPF_F_NO_PREALLOC);
+	__uint(max_entries, 1 << 16);
 	__type(key, __u32);
 	__type(value, __u8);
 } interfaces SEC(".maps");

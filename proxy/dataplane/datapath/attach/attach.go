@@ -40,13 +40,13 @@ func NewHooks(h *netlink.Handle, pins bpffs.Dir, own *relay.VethPair, plane, cut
 	return Hooks{net: h, pins: linkPins(pins), vethPair: own, program: plane, id: id, cut: cut, hasTCX: HasTCX()}, err
 }
 
-// AttachOnly attaches the data plane to these interfaces and to its own and detaches it from all other links. It returns the links to which
-// it was not attached before.
-func (h Hooks) AttachOnly(ifindexes []int, links []netlink.Link) (added []netlink.Link, err error) {
-	errs := []error{h.pins.detachLinksExcept(ifindexes), h.AttachCut()}
+// AttachOnly attaches the data plane to the wanted interfaces and to its own, and detaches it from all other links. It returns the links
+// to which it was not attached before.
+func (h Hooks) AttachOnly(wanted map[int]bool, links []netlink.Link) (added []netlink.Link, err error) {
+	errs := []error{h.pins.detachLinksExcept(wanted), h.AttachCut()}
 	for _, l := range links {
 		i := l.Attrs().Index
-		if i == h.vethPair.In || slices.Contains(ifindexes, i) {
+		if i == h.vethPair.In || wanted[i] {
 			wasMissing, err := h.ensure(i)
 			errs = append(errs, err)
 			if wasMissing {

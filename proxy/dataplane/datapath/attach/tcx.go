@@ -108,11 +108,11 @@ func (pins linkPins) detachLink(ifindex int) error {
 }
 
 // detachLinksExcept removes the links of all other interfaces, including interfaces that no longer exist.
-func (pins linkPins) detachLinksExcept(ifindexes []int) error {
+func (pins linkPins) detachLinksExcept(wanted map[int]bool) error {
 	paths, err := bpffs.Dir(pins).List()
 	for _, path := range paths {
 		ifindex, notALink := strconv.Atoi(strings.TrimPrefix(filepath.Base(path), linkPinPrefix))
-		if notALink == nil && !slices.Contains(ifindexes, ifindex) {
+		if notALink == nil && !wanted[ifindex] {
 			err = errors.Join(err, pins.detachLink(ifindex))
 		}
 	}

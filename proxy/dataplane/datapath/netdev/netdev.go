@@ -14,7 +14,8 @@ import (
 
 // UnlessGone returns err, or nil if the error is that the interface no longer exists.
 func UnlessGone(err error) error {
-	if errors.Is(err, unix.ENODEV) || errors.As(err, new(netlink.LinkNotFoundError)) {
+	isOfDefunctLink := errors.Is(err, unix.ENOLINK) // a tcx link has lost its interface
+	if isOfDefunctLink || errors.Is(err, unix.ENODEV) || errors.As(err, new(netlink.LinkNotFoundError)) {
 		return nil
 	}
 	return err

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sttcp/configs"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/takeover/vip"
 )
 
@@ -93,7 +94,7 @@ func (a *Addresses) ensure(ctx context.Context, plane DataPlane, all []vip.Addr)
 			return added, fmt.Errorf("wait for an interface: %w", ctx.Err())
 		case <-a.changed:
 		}
-		if _, err := plane.PrepareHost(); err != nil {
+		if _, err := plane.PrepareHost(); err != nil && !errors.Is(err, datapath.ErrMoreInterfaces) {
 			return added, err
 		}
 	}

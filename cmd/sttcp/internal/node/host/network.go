@@ -55,7 +55,8 @@ var Kernel = AddressFuncs{
 // DataPlane is the data plane. It must be attached to an interface before a virtual IP is added there, or the kernel would reset
 // the open connections.
 type DataPlane interface {
-	// PrepareHost attaches the data plane and adds the routing that it needs. It returns what was missing.
+	// PrepareHost attaches the data plane and adds the routing that it needs. It returns what was missing. After
+	// datapath.ErrMoreInterfaces, the next call continues.
 	PrepareHost() (missing []string, err error)
 }
 

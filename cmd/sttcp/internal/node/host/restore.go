@@ -5,8 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"runtime"
 	"time"
 
+	"golang.org/x/sys/unix"
+
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/support/wait"
 	"sttcp/takeover/vip"
 )
@@ -36,6 +40,10 @@ const (
 	removalPause = 10 * time.Second
 )
 
+// After each round, the loop rests restFactor times as long as the round has kept a processor busy. A round reads all interfaces, so on a
+// host where some of thousands change all the time, the loop would otherwise take a whole processor.
+const restFactor = 30
+
 // restoreLoop restores the gateway's objects when the host's network changes, and also periodically. It logs an error only if it differs
 // from the last one.
 func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner DesiredAddresses) {
@@ -58,7 +66,10 @@ func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner Desi
 		if n := len(removals); n == maxRemovals && time.Since(removals[0]) < time.Minute && time.Since(removals[n-1]) < removalPause {
 			continue
 		}
-		restored, err := a.restore(plane, owner)
+		var restored []string
+		var isUnfinished bool
+		var err error
+		busy := processorTimeOf(func() { restored, isUnfinished, err = a.restore(plane, owner) })
 		if len(restored) > 0 {
 			a.log.Warn("restored objects that the gateway needs on this host",
 				"missing", restored, "removed_by", remover, "to_stop_the_gateway", fmt.Sprint("kill ", os.Getpid()))
@@ -73,13 +84,32 @@ func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner Desi
 			a.log.Error("cannot restore objects that the gateway needs on this host; will retry", "error", now)
 		}
 		last = now
+		if isUnfinished {
+			a.signalChange("")
+		} else {
+			wait.Sleep(ctx, min(restFactor*busy, a.addressFuncs.Sweep))
+		}
 	}
 }
 
+// processorTimeOf calls do, and returns how long it has kept a processor busy.
+func processorTimeOf(do func()) time.Duration {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	var before, after unix.Timespec
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &before) // every kernel has this clock
+	do()
+	_ = unix.ClockGettime(unix.CLOCK_THREAD_CPUTIME_ID, &after)
+	return time.Duration(after.Nano() - before.Nano())
+}
+
 // restore attaches the data plane where it is missing, and only then adds missing virtual IPs, so that no packet bypasses the
-// data plane.
-func (a *Addresses) restore(plane DataPlane, owner DesiredAddresses) (restored []string, err error) {
+// data plane. isUnfinished is true if more interfaces are waiting for the data plane.
+func (a *Addresses) restore(plane DataPlane, owner DesiredAddresses) (restored []string, isUnfinished bool, err error) {
 	restored, planeErr := plane.PrepareHost()
+	if isUnfinished = errors.Is(planeErr, datapath.ErrMoreInterfaces); isUnfinished {
+		planeErr = nil
+	}
 	var added []vip.Addr
 	owner.WithWanted(func(wanted []vip.Addr) {
 		added, err = a.addressFuncs.Ensure(wanted)
@@ -90,5 +120,5 @@ func (a *Addresses) restore(plane DataPlane, owner DesiredAddresses) (restored [
 	for _, addr := range added {
 		restored = append(restored, "virtual IP "+addr.String())
 	}
-	return restored, errors.Join(planeErr, err)
+	return restored, isUnfinished, errors.Join(planeErr, err)
 }

@@ -11,6 +11,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/controller/observe"
+	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
@@ -95,8 +96,10 @@ func (c *Controller) Intercept() error {
 	if err := c.host.interceptor.SetServices(c.services.catalog()); err != nil {
 		c.log.Warn("TPROXY is not available; sk_lookup intercepts new connections", "error", err)
 	}
-	_, err := c.PrepareHost()
-	return err
+	if _, err := c.PrepareHost(); !errors.Is(err, datapath.ErrMoreInterfaces) { // the next calls attach them
+		return err
+	}
+	return nil
 }
 
 // configurePlane gives the data plane the services and the initial states of their servers. It runs in the loop.

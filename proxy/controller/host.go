@@ -1,6 +1,7 @@
 package controller
 
 import (
+	"cmp"
 	"errors"
 	"log/slog"
 	"sync"
@@ -26,7 +27,7 @@ type hostNetwork struct {
 
 // prepare attaches the data plane to all interfaces, except members of a bridge or bond, and switches harmful offloads off.
 // It adds routing rules for service addresses that the host does not have and for IPsec policies, and looks up the routes to
-// servers. It returns what was missing, as text for the log.
+// servers. It returns what was missing, as text for the log. If nothing has failed, the error may be datapath.ErrMoreInterfaces.
 func (h *hostNetwork) prepare() (missing []string, err error) {
 	h.readingRoutes.Lock()
 	defer h.readingRoutes.Unlock()
@@ -36,27 +37,26 @@ func (h *hostNetwork) prepare() (missing []string, err error) {
 		return nil, err
 	}
 	ipsecErr := ipsec.Enforce(datapath.LookupInterface)
-	defer func() { err = errors.Join(ipsecErr, err) }()
 	for _, o := range h.plane.DisableOffloads() {
 		h.log.Info("switched off an offload that breaks forwarding", "interface", o.Interface, "offload", o.Feature)
 	}
-	without, err := h.plane.Attach(routes.Interfaces)
+	without, attachErr := h.plane.Attach(routes.Needed, routes.Optional...)
 	for _, name := range without {
 		missing = append(missing, "data plane on "+name)
 	}
-	if err != nil {
-		return missing, err
+	if attachErr != nil && !errors.Is(attachErr, datapath.ErrMoreInterfaces) {
+		return missing, errors.Join(ipsecErr, attachErr)
 	}
 	added, err := h.interceptor.RestoreRouting()
 	if added {
 		missing = append(missing, "policy routing")
 	}
 	h.config.routes.Store(routes)
-	err = errors.Join(err, h.plane.SetRoutes(routes.ForPlane))
+	err = errors.Join(ipsecErr, err, h.plane.SetRoutes(routes.ForPlane))
 	if !routes.HasSameRoutes(prev) {
 		err = errors.Join(err, h.loop.call(h.config.setServices))
 	}
-	return missing, err
+	return missing, cmp.Or(err, attachErr)
 }
 
 // reroute looks up the routes to the servers' new addresses and then calls move in the loop.

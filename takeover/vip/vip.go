@@ -36,9 +36,16 @@ import (
 // (include/uapi/linux/if_addr.h).
 const Protocol = 173
 
-// label is the label of IPv4 addresses. Old programs look up an interface's address by its name; the label keeps them from picking up a
-// virtual IP.
-const label = "sttcp"
+// labelOn returns the label of an IPv4 address on an interface. Old programs look up an interface's address by its name; the label keeps
+// them from picking up a virtual IP. It must have the form of an alias, because ifconfig and Java take each label for the name of an
+// interface, and fail if there is none.
+func labelOn(link netlink.Link) string {
+	const alias = ":sttcp"
+	if label := link.Attrs().Name + alias; len(label) < unix.IFNAMSIZ {
+		return label
+	}
+	return "lo" + alias // the address is there too
+}
 
 // attrProtocol is IFA_PROTO, which golang.org/x/sys does not define.
 const attrProtocol = 11
@@ -277,7 +284,7 @@ func add(link netlink.Link, a Addr, seconds uint32, flag int) error {
 	}
 	data := a.message(link.Attrs().Index)
 	if a.IP().Is4() {
-		data = append(data, nl.NewRtAttr(unix.IFA_LABEL, nl.ZeroTerminated(label)))
+		data = append(data, nl.NewRtAttr(unix.IFA_LABEL, nl.ZeroTerminated(labelOn(link))))
 		if link.Attrs().Flags&net.FlagLoopback == 0 {
 			data[0].(*nl.IfAddrmsg).Scope = unix.RT_SCOPE_HOST
 		}

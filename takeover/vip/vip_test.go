@@ -12,6 +12,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
+
 	"sttcp/e2e/harness/lab/labtest"
 )
 
@@ -291,5 +294,32 @@ func TestForeign(t *testing.T) {
 			t.Errorf("foreign: %v", got)
 		}
 		return err
+	})
+}
+
+// TestLabels checks what old programs see: each label leads to an interface, and an interface's name leads to the host's own address.
+func TestLabels(t *testing.T) {
+	inNamespace(t, func() error {
+		const longest = "enx0123456789ab"
+		_, err := ip("link", "set", "peer", "down", "name", longest)
+		_, err1 := ip("addr", "add", "10.9.0.1/24", "dev", "eth0")
+		_, err2 := ip("addr", "add", "10.9.0.1/24", "dev", longest)
+		_, err3 := Ensure([]Addr{front4, {front4.Address.Next(), longest}})
+		addrs, err4 := netlink.AddrList(nil, netlink.FAMILY_V4)
+		socket, err5 := unix.Socket(unix.AF_INET, unix.SOCK_DGRAM, 0)
+		if err := errors.Join(err, err1, err2, err3, err4, err5); err != nil {
+			return err
+		}
+		defer unix.Close(socket)
+		for _, a := range addrs {
+			request, _ := unix.NewIfreq(a.Label)
+			err := unix.IoctlIfreq(socket, unix.SIOCGIFADDR, request)
+			got, _ := request.Inet4Addr()
+			isOfInterface := a.Label == "eth0" || a.Label == longest
+			if err != nil || isOfInterface && net.IP(got).String() != "10.9.0.1" {
+				t.Errorf("the address of %s is %v (%v)", a.Label, got, err)
+			}
+		}
+		return nil
 	})
 }

@@ -128,7 +128,7 @@ func (r *routed) die() (reboot func()) {
 		r.Helper()
 		// Unmounting bpffs would leave the data plane attached, because FRR's mount namespaces have copies of that mount.
 		_, err := g.Host.Run(r.Ctx, "sh", "-ec", fmt.Sprintf("tc qdisc replace dev eth0 clsact; tc filter del dev eth0 ingress; ip link del sttcp-out; "+
-			"ip addr flush label sttcp; ip -6 addr flush to fd06::/64; rm -r %s; find %s -type f ! -name '*.debug' -delete",
+			"ip addr flush label '*:sttcp'; ip -6 addr flush to fd06::/64; rm -r %s; find %s -type f ! -name '*.debug' -delete",
 			g.Host.File("run"), g.Host.File("bpf")))
 		r.Must(errors.Join(err, repair(), g.Restart()))
 	}

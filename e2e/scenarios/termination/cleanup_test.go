@@ -40,7 +40,7 @@ func TestCleanupAfterCrash(t *testing.T) {
 	w.config.Services = append(w.config.Services, rig.Service{Name: "routed", Ports: "7", Extra: "listen: 192.0.2.80"})
 	h := w.Lab.Host("g1")
 	runDir, bpfDir := h.File("run"), h.File("bpf")
-	w.Must(h.IP("address add 192.0.2.7/32 dev lo label sttcp"))
+	w.Must(h.IP("address add 192.0.2.7/32 dev lo label lo:sttcp"))
 	w.Must(h.IP("rule add priority 173 to 192.0.2.7 lookup 7"))
 	bystander, err := h.Start("sleep", exec.Command("sleep", "infinity"))
 	w.Must(err)

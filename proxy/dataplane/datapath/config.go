@@ -10,12 +10,6 @@ import (
 // MaxConnections is the maximum size of the connection table. A higher slot number would not fit into a cell of the flow table.
 const MaxConnections = 1 << int(planeConstantC_FLOW_BITS-planeConstantC_FLOW_END_BITS)
 
-// BytesPerConnection is the maximum memory that a slot of the table takes, in the kernel and in the daemon together.
-const BytesPerConnection = 1416
-
-// BytesPerProcessor is the maximum memory that the data plane's maps take for each possible processor, even if it is offline.
-const BytesPerProcessor = 256 << 10
-
 const (
 	// The source ports for packets to servers lie below the ephemeral ports that Linux chooses for the host's own connections.
 	firstPort  = 2048
@@ -31,7 +25,7 @@ var LegPorts = configs.PortRange{First: firstPort, Last: lastPort}
 type Config struct {
 	Dir          string // directory for the pinned maps, on a bpffs
 	Connections  int    // size of the connection table, at most MaxConnections; an existing table is resized; see Slots
-	NeedsNoStore bool   // no service has two legs; see StoreSize
+	NeedsNoStore bool   // no service has two legs; see storeSize
 	Replicates   bool   // connections are replicated to other gateways; see Changes
 	TracesAll    bool   // the flight recorder is always on; see trace.AllVariable
 

@@ -215,12 +215,12 @@ func numberIn(t *testing.T, file, key string) int {
 	return n
 }
 
-// kernelMemory returns the bytes of all pinned maps, without the payload in the store, which `sttcp doctor` counts separately.
+// kernelMemory returns the bytes of all pinned maps, without the payload in the store.
 func (p *packetFixture) kernelMemory() (bytes int) {
 	for _, m := range pinned(&p.objs.planeMaps) {
 		bytes += numberIn(p.t, fmt.Sprint("/proc/self/fdinfo/", m.FD()), "memlock")
 	}
-	return bytes - StoreSize(p.cfg.Connections)
+	return bytes - storeSize(p.cfg.Connections)
 }
 
 // processMemory returns the bytes of this process without garbage, and without the data plane's maps.
@@ -296,8 +296,9 @@ func TestMillion(t *testing.T) {
 		inProcess = (processMemory(t)-before)/many - 8 // sent and answers are the test's
 	}
 	t.Logf("a connection takes %d bytes in the kernel, and %d in the daemon", inKernel, inProcess)
-	if inKernel+inProcess > BytesPerConnection {
-		t.Errorf("a connection takes more than %d bytes", BytesPerConnection)
+	const most = 1336 + daemonBytesPerSlot // docs/reference/sizing.md says 1.4 KiB
+	if inKernel+inProcess > most {
+		t.Errorf("a connection takes more than %d bytes", most)
 	}
 	large.wantServed(many-few, many)
 	large.wantFull()

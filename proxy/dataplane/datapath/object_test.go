@@ -5,7 +5,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/cilium/ebpf"
 	"github.com/cilium/ebpf/asm"
 
 	"sttcp/e2e/harness/lab/labtest"
@@ -37,19 +36,5 @@ func TestAtomicsAreOrdered(t *testing.T) {
 	}
 	if seen == 0 {
 		t.Error("the test finds no atomic operation")
-	}
-}
-
-func TestBytesPerProcessor(t *testing.T) {
-	spec, err := loadPlane()
-	labtest.Must(t, err)
-	bytes := 0
-	for _, m := range spec.Maps {
-		if m.Type == ebpf.PerCPUArray || m.Type == ebpf.PerCPUHash {
-			bytes += int(m.MaxEntries * ((m.ValueSize + 7) &^ 7))
-		}
-	}
-	if bytes > BytesPerProcessor || bytes < BytesPerProcessor/2 {
-		t.Errorf("the maps take %d bytes for each processor, but BytesPerProcessor is %d", bytes, BytesPerProcessor)
 	}
 }

@@ -23,8 +23,8 @@ const (
 	sweepEvery = 2 * time.Second
 )
 
-// StoreSize returns the store's capacity in bytes for a table of the given size, assuming that some service has two legs.
-func StoreSize(connections int) int {
+// storeSize returns the store's capacity in bytes for a table of the given size, assuming that some service has two legs.
+func storeSize(connections int) int {
 	return min(max(connections/connectionsPerPage, fewestPages), mostPages) * int(pageSize)
 }
 
@@ -33,7 +33,7 @@ func StoreSize(connections int) int {
 func (c *Config) storePages(prev *ebpf.Map) uint32 {
 	switch {
 	case !c.NeedsNoStore:
-		return uint32(StoreSize(c.Connections)) / pageSize
+		return uint32(storeSize(c.Connections)) / pageSize
 	case prev != nil:
 		return prev.MaxEntries()
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/cilium/ebpf"
 
+	"sttcp/configs"
 	"sttcp/proxy/dataplane/datapath"
 )
 
@@ -21,23 +22,37 @@ var (
 	cgroupLine      = regexp.MustCompile(`(?m)^0::(/.*)`)
 )
 
-// tableMemory checks whether the connection table and the store fit into memory.
+// daemonMemory is what the daemon and its helper processes take without connections, in bytes.
+const daemonMemory = 40 << 20
+
+// tableMemory checks whether the data plane and the daemon fit into memory.
 func tableMemory(h *checkInput) []finding {
 	if h.cfg == nil {
 		return nil
 	}
-	return checkTableMemory(h.cfg.TableSize(), ebpf.MustPossibleCPU(), h.cfg.ComparesInKernel(), os.DirFS("/"))
+	need, err := neededMemory(h.cfg, ebpf.MustPossibleCPU())
+	if err != nil {
+		return []finding{fail("install sttcp again", "%v", err)}
+	}
+	return checkTableMemory(h.cfg.TableSize(), need, os.DirFS("/"))
 }
 
-// checkTableMemory compares the size of the connection table, the store and the maps of all possible processors with the lowest memory
-// limit. The kernel allocates them up front, and never swaps them. An upgrade or a resize needs room for a second table.
-func checkTableMemory(connections, processors int, hasStore bool, root fs.FS) []finding {
+// neededMemory returns the bytes that a gateway needs in order to start.
+func neededMemory(cfg *configs.Config, processors int) (int, error) {
+	sources := 0
+	for _, v := range cfg.VirtualIPs {
+		sources += len(v.Addresses) + len(v.Sources())
+	}
+	plane := datapath.Config{Connections: cfg.TableSize(), NeedsNoStore: !cfg.ComparesInKernel()}
+	bytes, err := plane.Memory(processors, sources)
+	return bytes + daemonMemory, err
+}
+
+// checkTableMemory compares the bytes that a gateway needs with the lowest memory limit. The kernel allocates the maps up front, and never
+// swaps them. An upgrade or a resize needs room for a second table.
+func checkTableMemory(connections, need int, root fs.FS) []finding {
 	const mib = 1 << 20
 	limit, name := lowestMemoryLimit(root)
-	need := connections*datapath.BytesPerConnection + processors*datapath.BytesPerProcessor
-	if hasStore {
-		need += datapath.StoreSize(connections)
-	}
 	const fix, what = "lower node.max_connections, or raise the limit (systemd: MemoryMax=)", "%d connections take %d MiB, and %s is %d MiB"
 	switch {
 	case limit == 0:
@@ -45,7 +60,7 @@ func checkTableMemory(connections, processors int, hasStore bool, root fs.FS) []
 	case need > limit:
 		return []finding{fail(fix, what, connections, need/mib, name, limit/mib)}
 	case 2*need > limit:
-		return []finding{warn(fix, what+"; an upgrade briefly needs twice as much", connections, need/mib, name, limit/mib)}
+		return []finding{warn(fix, what+"; an upgrade briefly needs up to twice as much", connections, need/mib, name, limit/mib)}
 	}
 	return []finding{ok(what, connections, need/mib, name, limit/mib)}
 }

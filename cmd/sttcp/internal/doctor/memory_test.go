@@ -1,9 +1,12 @@
 package doctor
 
 import (
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"sttcp/configs"
 )
 
 func TestTableMemory(t *testing.T) {
@@ -14,13 +17,33 @@ func TestTableMemory(t *testing.T) {
 		{"system.slice/sttcp.service/memory.max", "1200000000", "FAIL "},
 		{"memory.max", "1200000000", "FAIL "}, // in a container
 	} {
-		found := checkTableMemory(1<<20, 256, true, fstest.MapFS{
+		found := checkTableMemory(1<<20, 1736<<20, fstest.MapFS{
 			"proc/meminfo":               {Data: []byte("MemTotal:        4194304 kB\nMemFree: 1 kB\n")},
 			"proc/self/cgroup":           {Data: []byte("0::/user.slice/shell.scope\n")},
 			"sys/fs/cgroup/" + test.file: {Data: []byte(test.limit + "\n")},
 		})
 		if len(found) != 1 || !strings.HasPrefix(found[0].String(), test.want) {
 			t.Errorf("%s is %s: %v, want %q", test.file, test.limit, found, test.want)
+		}
+	}
+}
+
+// TestNeededMemory holds the figures of docs/reference/sizing.md.
+func TestNeededMemory(t *testing.T) {
+	oneLeg, twoLegs := configs.VirtualIP{}, configs.VirtualIP{Services: []configs.Service{{Legs: 2}}}
+	manySources := configs.VirtualIP{SourceAddresses: []netip.Prefix{netip.MustParsePrefix("10.9.0.64/26")}}
+	for _, test := range []struct {
+		connections, processors int
+		vip                     configs.VirtualIP
+		mib                     int
+	}{
+		{1024, 2, oneLeg, 90}, {1024, 2, twoLegs, 107}, {30720, 2, oneLeg, 130}, {30720, 2, twoLegs, 193},
+		{1 << 20, 2, oneLeg, 1505}, {1 << 20, 2, twoLegs, 1774}, {1024, 258, oneLeg, 143}, {1024, 2, manySources, 113},
+	} {
+		cfg := &configs.Config{Node: configs.Node{MaxConnections: test.connections}, VirtualIPs: []configs.VirtualIP{test.vip}}
+		bytes, err := neededMemory(cfg, test.processors)
+		if got := bytes >> 20; err != nil || got < test.mib*97/100 || got > test.mib*103/100 {
+			t.Errorf("%d connections on %d processors: got %d MiB and %v, want about %d", test.connections, test.processors, got, err, test.mib)
 		}
 	}
 }

@@ -4,13 +4,23 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+
+	"sttcp/takeover/hostnet"
 )
 
-// ExplainRefusals names the chains of the firewall that may refuse new connections, or lists other possible causes if there are none.
+// overflowNoticedWithin is how long after an overflow of the conntrack table the daemon may still notice its refusals.
+const overflowNoticedWithin = 5 * time.Second
+
+// ExplainRefusals names the full conntrack table, or the chains of the firewall that may refuse new connections. If there are none, it
+// lists other possible causes.
 func ExplainRefusals() string {
+	if hostnet.ConntrackOverflowedSince(time.Now().Add(-overflowNoticedWithin)) {
+		return "its conntrack table is full; raise the sysctl net.netfilter.nf_conntrack_max"
+	}
 	chains, err := RefusingChains()
 	switch {
 	case err != nil:
@@ -24,24 +34,16 @@ func ExplainRefusals() string {
 // RefusingChains returns the chains of the host's firewall that drop, reject or redirect some packets to this
 // host. The names have the form that `nft list chain` expects.
 func RefusingChains() (names []string, err error) {
-	conn, err := nftables.New()
-	if err != nil {
-		return nil, fmt.Errorf("read the host's firewall: %w", err)
-	}
-	all, err := conn.ListChains()
+	all, err := ReadChains()
 	if err != nil {
 		return nil, fmt.Errorf("read the host's firewall: %w", err)
 	}
 	for _, c := range all {
-		name, meetsClients := ChainForClients(c)
+		name, meetsClients := ChainForClients(c.Chain)
 		if !meetsClients {
 			continue
 		}
-		rules, err := conn.GetRules(c.Table, c)
-		if err != nil {
-			return nil, fmt.Errorf("read the host's firewall: %w", err)
-		}
-		if c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop || slices.ContainsFunc(rules, refuses) {
+		if c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop || slices.ContainsFunc(c.Rules, refuses) {
 			names = append(names, name)
 		}
 	}

@@ -11,6 +11,8 @@ import (
 const operators = `
 table inet a {
 	chain banned { tcp dport 9 drop; }
+	chain undecodable { meta l4proto tcp ct original proto-dst 2222 accept; ct reply packets 9 drop; }
+	chain harmless { meta l4proto tcp ct original proto-dst 2222 accept; }
 	chain in { type filter hook input priority 0; policy drop; tcp dport 80 accept; }
 }
 table ip a {
@@ -32,7 +34,7 @@ func TestRefusingChains(t *testing.T) {
 		t.Fatal(err)
 	}
 	run(t, "ip netns exec "+l.gateway+" nft -f "+file)
-	want := []string{"inet a banned", "inet a in", "ip a pre", "ip b dnat_", "ip b local"}
+	want := []string{"inet a banned", "inet a in", "inet a undecodable", "ip a pre", "ip b dnat_", "ip b local"}
 	if _, err := exec.LookPath("iptables-nft"); err == nil { // Docker uses it
 		run(t, "ip netns exec "+l.gateway+" iptables-nft -t nat -A PREROUTING -j DNAT --to-destination 172.17.0.2")
 		want = append(want, "ip nat PREROUTING")

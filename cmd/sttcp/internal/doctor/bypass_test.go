@@ -52,6 +52,7 @@ func TestBypassed(t *testing.T) {
 		nft("nat", "prerouting", "tcp dport 2222 dnat ip to 10.9.0.100:22"):                 "",
 		nft("filter", "input", "tcp dport 80 ct count over 9 drop"):                         limit,
 		nft("filter", "input", "tcp dport { 22, 80 } meter m { ip saddr ct count over 9 }"): limit,
+		nft("filter", "input", "ct original packets 1 ct count over 9 drop"):                limit,
 		nft("filter", "input", "tcp dport 22 ct count over 9 drop"):                         "",
 		nft("filter", "forward", "ct count over 9 drop"):                                    "",
 	}

@@ -70,27 +70,19 @@ func (f *firewallState) find(matches func(firewallRule) bool) (firewallRule, boo
 
 // readNftables also reads the rules of iptables-nft.
 func (f *firewallState) readNftables() {
-	conn, err := nftables.New(nftables.AsLasting())
-	if err != nil {
-		f.recordUnread("nftables", err)
-		return
-	}
-	defer conn.CloseLasting() //nolint:errcheck // nothing was written
-	chains, err := conn.ListChains()
-	f.recordUnread("the nftables chains", err)
+	chains, err := intercept.ReadChains()
+	f.recordUnread("nftables", err)
 	for _, c := range chains {
 		f.hasNAT = f.hasNAT || c.Type == nftables.ChainTypeNAT
-		name, meetsClients := intercept.ChainForClients(c)
-		rules, err := conn.GetRules(c.Table, c)
-		f.recordUnread("chain "+c.Table.Name+" "+c.Name, err)
-		f.clamps.readChain(c, name, meetsClients, rules)
-		if slices.ContainsFunc(rules, func(r *nftables.Rule) bool { return slices.ContainsFunc(r.Exprs, choosesRandomPort) }) {
+		name, meetsClients := intercept.ChainForClients(c.Chain)
+		f.clamps.readChain(c.Chain, name, meetsClients, c.Rules)
+		if slices.ContainsFunc(c.Rules, func(r *nftables.Rule) bool { return slices.ContainsFunc(r.Exprs, choosesRandomPort) }) {
 			f.randomPortsChain = c.Table.Name + " " + c.Name
 		}
 		if !meetsClients {
 			continue
 		}
-		for _, r := range rules {
+		for _, r := range c.Rules {
 			rule := firewallRule{chain: name}
 			rule.readExpressions(r.Exprs)
 			f.rules = append(f.rules, rule)

@@ -50,6 +50,8 @@ type Config struct {
 	Dialer              net.Dialer            // opens the connections; its Control can set the source address
 
 	onConnect func(*net.TCPConn) // called after the TCP handshake; may be nil
+	// isSilentOnOldConns reports whether a server has stopped answering on connections that are already open; may be nil.
+	isSilentOnOldConns func(server int) bool
 }
 
 // ConnectsOnly reports whether a check is only a TCP handshake.
@@ -217,7 +219,7 @@ func (c *Checker) run(server int, times timetable) {
 		isLate := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack
 		mayBeStarved := isLate && !isSilenceProven && excused < maxExcused
 		hasFailedBefore = r.Err != nil
-		if r.Err != nil && (mayBeStarved || isOwnFault(r.Err)) {
+		if r.Err != nil && (mayBeStarved || isOwnFault(r.Err) || c.mayBeDropped(server, r.Err)) {
 			excused++
 			if !regular { // a regular check is still due
 				c.CheckNow(server)
@@ -237,4 +239,10 @@ func isOwnFault(err error) bool {
 	return slices.ContainsFunc([]unix.Errno{
 		unix.EMFILE, unix.ENFILE, unix.ENOMEM, unix.ENOBUFS, unix.EADDRNOTAVAIL, unix.EADDRINUSE, unix.EPERM, unix.EACCES,
 	}, func(e unix.Errno) bool { return errors.Is(err, e) })
+}
+
+// mayBeDropped reports whether a check may have failed only because this host's conntrack table is full. Open connections continue then,
+// so marking their servers down would stall or end them. A server that is silent on those connections too has really failed.
+func (c *Checker) mayBeDropped(server int, err error) bool {
+	return errors.Is(err, errConntrackFull) && (c.cfg.isSilentOnOldConns == nil || !c.cfg.isSilentOnOldConns(server))
 }

@@ -3,12 +3,15 @@ package health
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/takeover/hostnet"
 )
 
 // unansweredSYNError is the timeout of a handshake for which the kernel confirms that the server did not answer in time. Any
@@ -21,6 +24,9 @@ func isSYNUnanswered(err error) bool {
 	_, isUnanswered := errors.AsType[unansweredSYNError](err)
 	return isUnanswered
 }
+
+// errConntrackFull is wrapped by the timeout of a handshake whose SYN may never have left this host.
+var errConntrackFull = errors.New("this host's conntrack table is full")
 
 // dial connects within d.Timeout. It returns an unansweredSYNError if the socket is still waiting for the SYN-ACK and the SYN
 // was sent at least half the timeout ago. A more recent SYN means that the daemon stalled before sending it.
@@ -37,7 +43,11 @@ func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, err
 		return raw.Control(socket.open)
 	}
 	conn, err := d.DialContext(ctx, "tcp", addr.String())
-	if err != nil && time.Since(socket.openedAt) >= d.Timeout/2 && socket.awaitsSYNACK() {
+	switch {
+	case err == nil || !socket.awaitsSYNACK():
+	case hostnet.ConntrackOverflowedSince(socket.openedAt):
+		return nil, fmt.Errorf("%w: %w", err, errConntrackFull)
+	case time.Since(socket.openedAt) >= d.Timeout/2:
 		return nil, unansweredSYNError{err}
 	}
 	return conn, err

@@ -407,6 +407,12 @@ func (w *RestartWatch) LastSeen(openedBy time.Time) (lastSeenAt time.Time, isOpe
 	return lastSeenAt, true
 }
 
+// missesKeepAlives reports whether the watch has a chain, on which the server has left two keep-alives in a row unanswered.
+func (w *RestartWatch) missesKeepAlives() bool {
+	lastSeenAt, isOpen := w.LastSeen(time.Now())
+	return isOpen && time.Since(lastSeenAt) > 3*keepAliveEvery
+}
+
 func isOpenAtServer(conn *net.TCPConn) bool {
 	return slices.Contains([]uint8{unix.BPF_TCP_ESTABLISHED, unix.BPF_TCP_FIN_WAIT1, unix.BPF_TCP_FIN_WAIT2}, infoOf(conn).State)
 }

@@ -28,15 +28,16 @@ import (
 
 // app is one execution of the command line.
 type app struct {
-	out, err io.Writer
-	redraw   time.Duration // interval of --watch
-	flush    func()        // writes the log lines that are still buffered
+	out, err     io.Writer
+	redraw       time.Duration // interval of --watch
+	checkTimeout time.Duration // limit of `status --check`
+	flush        func()        // writes the log lines that are still buffered
 }
 
 // Run executes a command and returns the exit status. args do not include the program's name. `run`
 // stops when ctx ends, as after SIGTERM.
 func Run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	return (&app{out: stdout, err: stderr, redraw: time.Second, flush: func() {}}).run(ctx, args)
+	return (&app{out: stdout, err: stderr, redraw: time.Second, checkTimeout: checkTimeout, flush: func() {}}).run(ctx, args)
 }
 
 // Commands returns the tree of commands, as the source of the manual pages. They cannot be executed.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -32,9 +33,25 @@ func (a *app) finishPlugin(err error) int {
 	return int(result.State)
 }
 
-// runCheck returns the result of the check. askAdmin gets it from the admin interface, which only root may use. Other users get it from
+// checkTimeout is below the ten seconds after which NRPE gives up on a plugin.
+const checkTimeout = 8 * time.Second
+
+// runCheck returns the result of askNode, or an error after a.checkTimeout. A context would not limit every step: the configuration and
+// the token may be on a disk that hangs.
+func (a *app) runCheck(cmd *cobra.Command, askAdmin func() error) error {
+	result := make(chan error, 1)
+	go func() { result <- askNode(cmd, askAdmin) }()
+	select {
+	case err := <-result:
+		return err
+	case <-time.After(a.checkTimeout):
+		return fmt.Errorf("no status within %v: the daemon is stopped or hangs, or its host is overloaded or unreachable", a.checkTimeout)
+	}
+}
+
+// askNode returns the result of the check. askAdmin gets it from the admin interface, which only root may use. Other users get it from
 // the status page.
-func runCheck(cmd *cobra.Command, askAdmin func() error) error {
+func askNode(cmd *cobra.Command, askAdmin func() error) error {
 	socket := cmd.Flag("socket").Value.String()
 	if admin.IsTCP(socket) && !cmd.Flags().Changed("token-file") { // over TCP, the admin interface always needs a token
 		return askPage(cmd, socket)

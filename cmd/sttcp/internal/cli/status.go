@@ -34,9 +34,10 @@ and the loss of the active gateway:
 
 Scripts should use --json. For Nagios or Icinga, --check prints one line, and
 exits with 0 (protected as configured), 1 (unprotected), 2 (an outage) or
-3 (unknown, as on a standby). Without root, --check queries the status page at
-admin.metrics. If that is not the default address, and the user cannot read the
-configuration, specify the address with --socket HOST:PORT.`
+3 (unknown, as on a standby, or without a response in 8 s). Without root,
+--check queries the status page at admin.metrics. If that is not the default
+address, and the user cannot read the configuration, specify the address with
+--socket HOST:PORT.`
 
 func (a *app) statusCmd() *cobra.Command {
 	var details, check bool
@@ -53,7 +54,7 @@ func (a *app) statusCmd() *cobra.Command {
 	askAdmin := cmd.RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if check {
-			return runCheck(cmd, func() error { return askAdmin(cmd, args) })
+			return a.runCheck(cmd, func() error { return askAdmin(cmd, args) })
 		}
 		return askAdmin(cmd, args)
 	}

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"net/http"
-	"time"
 
 	"sttcp/cmd/admin"
 	"sttcp/proxy/operator/status"
@@ -48,15 +47,12 @@ func NewCheck(st admin.Status) Check {
 	return Check{CheckOK, headline}
 }
 
-// readTimeout is below the ten seconds after which NRPE gives up on a plugin.
-const readTimeout = 8 * time.Second
-
 // ReadCheck gets the Check of a node from its status page at address, HOST:PORT.
 func ReadCheck(ctx context.Context, address string) (Check, error) {
 	connect := func(ctx context.Context, network, _ string) (net.Conn, error) {
 		return new(net.Dialer).DialContext(ctx, network, address)
 	}
-	client := http.Client{Transport: &http.Transport{DialContext: connect, DisableKeepAlives: true}, Timeout: readTimeout}
+	client := http.Client{Transport: &http.Transport{DialContext: connect, DisableKeepAlives: true}}
 	request, _ := http.NewRequestWithContext(ctx, http.MethodGet, "http://localhost/status.json", nil) // the URL is valid, and passes isDirect
 	response, err := client.Do(request)
 	if err != nil {

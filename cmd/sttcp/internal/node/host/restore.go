@@ -50,7 +50,7 @@ func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner Desi
 	sweep := time.NewTicker(a.addressFuncs.Sweep)
 	defer sweep.Stop()
 	var removals []time.Time // times of the last removals
-	for last := ""; ; {
+	for last := ""; ctx.Err() == nil; {
 		var retry <-chan time.Time
 		if last != "" {
 			retry = time.After(retryAfter)

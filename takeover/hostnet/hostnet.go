@@ -1,5 +1,5 @@
 // Package hostnet lists the host's interfaces, addresses and routes. It copes with a host on which they change all the time, and with
-// a routing table of any size.
+// a routing table of any size. It also notices when the conntrack table is full.
 //
 // The functions use the network namespace of the calling thread, unless they take a handle.
 package hostnet

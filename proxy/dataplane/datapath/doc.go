@@ -34,7 +34,7 @@
 //
 //	gen plane_bpfel clock config service
 //	entry slots flows table shares timers probes suspect schedule index ports store evict
-//	layout loader upgrade network
+//	layout loader upgrade memory network
 //	heartbeat settings servicetable shards configure
 //	conflicts queries commands recheck servers held deadlock housekeeping maxconn serialize events counters
 //	roles records remoteclients replicate apply takeover handover

@@ -57,9 +57,8 @@ func readRules() (map[chainID][]*nftables.Rule, error) {
 	rules := map[chainID][]*nftables.Rule{}
 	for _, m := range messages {
 		family, fields := m.Data[0], attributesOf(m.Data[headerLen:])
-		id := chainID{
-			nftables.TableFamily(family), unix.ByteSliceToString(fields[unix.NFTA_RULE_TABLE]), unix.ByteSliceToString(fields[unix.NFTA_RULE_CHAIN]),
-		}
+		table, chain := unix.ByteSliceToString(fields[unix.NFTA_RULE_TABLE]), unix.ByteSliceToString(fields[unix.NFTA_RULE_CHAIN])
+		id := chainID{nftables.TableFamily(family), table, chain}
 		rule := &nftables.Rule{}
 		list, _ := netlink.UnmarshalAttributes(fields[unix.NFTA_RULE_EXPRESSIONS]) // the kernel's attributes are well-formed
 		for _, item := range list {

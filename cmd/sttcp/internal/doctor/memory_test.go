@@ -43,7 +43,7 @@ func TestNeededMemory(t *testing.T) {
 		cfg := &configs.Config{Node: configs.Node{MaxConnections: test.connections}, VirtualIPs: []configs.VirtualIP{test.vip}}
 		bytes, err := neededMemory(cfg, test.processors)
 		if got := bytes >> 20; err != nil || got < test.mib*97/100 || got > test.mib*103/100 {
-			t.Errorf("%d connections on %d processors: got %d MiB and %v, want about %d", test.connections, test.processors, got, err, test.mib)
+			t.Errorf("%d connections, %d processors: %d MiB (%v), want %d", test.connections, test.processors, got, err, test.mib)
 		}
 	}
 }

@@ -30,7 +30,8 @@ func (*slowPlane) WithWanted(func([]vip.Addr)) {}
 func restoreForASecond(t *testing.T, plane *slowPlane, changes int) (logged string) {
 	var log strings.Builder
 	fakeclock.Test(t, func(*testing.T) {
-		a := &Addresses{log: slog.New(slog.NewTextHandler(&log, nil)), addressFuncs: AddressFuncs{Sweep: time.Hour}, changed: make(chan string, 1)}
+		a := &Addresses{log: slog.New(slog.NewTextHandler(&log, nil)), changed: make(chan string, 1)}
+		a.addressFuncs.Sweep = time.Hour
 		defer a.StartRestoring(plane, plane)()
 		for i := range 1000 {
 			if i < changes {

@@ -14,6 +14,7 @@ import (
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
+	"sttcp/takeover/hostnet"
 	"sttcp/takeover/vip"
 )
 
@@ -38,14 +39,14 @@ func (c Conflict) Unwrap() error { return ErrConflict }
 // MayBeRouter reports whether the reply comes from a router of this host, which may use proxy ARP (RFC 1027). It also
 // returns true if the host's routes or neighbours cannot be read.
 func (c Conflict) MayBeRouter() bool {
-	routes, routesErr := netlink.RouteList(nil, netlink.FAMILY_ALL)
-	neighbours, neighboursErr := netlink.NeighList(0, netlink.FAMILY_ALL)
-	if routesErr != nil || neighboursErr != nil {
-		return true
-	}
-	return slices.ContainsFunc(neighbours, func(n netlink.Neigh) bool {
-		leadsThere := func(r netlink.Route) bool { return n.IP.Equal(r.Gw) }
-		return bytes.Equal(n.HardwareAddr, c.From) && slices.ContainsFunc(routes, leadsThere)
+	neighbours, err := netlink.NeighList(0, netlink.FAMILY_ALL)
+	return err != nil || slices.ContainsFunc(neighbours, func(n netlink.Neigh) bool {
+		if !bytes.Equal(n.HardwareAddr, c.From) {
+			return false
+		}
+		onLink := hostnet.RouteFilter{Family: n.Family, LinkIndex: n.LinkIndex}
+		isRouter, err := hostnet.HasRoute(onLink, func(r netlink.Route) bool { return n.IP.Equal(r.Gw) })
+		return isRouter || err != nil
 	})
 }
 

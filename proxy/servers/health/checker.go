@@ -221,7 +221,9 @@ func (c *Checker) run(server int, times timetable) {
 		hasFailedBefore = r.Err != nil
 		if r.Err != nil && (mayBeStarved || isOwnFault(r.Err) || c.mayBeDropped(server, r.Err)) {
 			excused++
-			if !regular { // a regular check is still due
+			if regular { // it is still due
+				t.Due.Time = r.Began.Add(min(retryDelay(excused), c.cfg.Interval))
+			} else {
 				c.CheckNow(server)
 			}
 			continue
@@ -232,6 +234,13 @@ func (c *Checker) run(server int, times timetable) {
 		}
 		c.report(r)
 	}
+}
+
+// retryDelay returns the time before the next attempt after a number of ignored failures. It grows, because thousands of checks that
+// fail for lack of a resource would otherwise take all processors.
+func retryDelay(excused int) time.Duration {
+	const mostDoublings = 10
+	return spacing << min(max(excused-maxExcused, 0), mostDoublings)
 }
 
 // isOwnFault reports whether a check failed because this host ran out of resources or was denied permission.

@@ -89,7 +89,7 @@ func TestSchedule(t *testing.T) {
 // TestOwnFaults checks that two kinds of failures are not reported: those for which this host lacks resources,
 // and the first three while this daemon is too slow.
 func TestOwnFaults(t *testing.T) {
-	_, results := play(t, time.Second, func(_ context.Context, n int) error {
+	begun, results := play(t, 1200*ms, func(_ context.Context, n int) error {
 		if n < 10 {
 			return fmt.Errorf("connect: %w", unix.EMFILE)
 		}
@@ -98,7 +98,10 @@ func TestOwnFaults(t *testing.T) {
 	if strings.ContainsAny(results, "-f") || !strings.Contains(results, "+") {
 		t.Errorf("without descriptors: %s", results)
 	}
-	begun, results := play(t, 1900*ms, func(context.Context, int) error {
+	if begun[3] != 3*spacing || begun[9]-begun[8] != defaults.Interval {
+		t.Errorf("the retries must begin quickly, and slow down to the interval: %v", begun)
+	}
+	begun, results = play(t, 1900*ms, func(context.Context, int) error {
 		time.Sleep(400 * ms)
 		return errors.New("time-out")
 	})

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"slices"
+	"strings"
 
 	"sttcp/cluster/role"
 )
@@ -9,7 +10,7 @@ import (
 // Node is the status of a node of the cluster.
 type Node struct {
 	Name          string `json:"name"`
-	Role          string `json:"role"`    // gateway or witness
+	Role          string `json:"role"`    // gateway or witness; "" if unknown
 	Version       string `json:"version"` // version of its program
 	Alive         bool   `json:"alive"`
 	ConfigMatches bool   `json:"config_matches"` // its configuration equals this node's
@@ -28,8 +29,8 @@ func (n Node) HasOtherConfiguration() bool {
 	return !n.ConfigMatches && n.Version != "" && n.Alive
 }
 
-// Nodes returns the status of this node and of all that were alive since its start, sorted by name. It leaves out
-// dead nodes that are no longer in cluster.voters.
+// Nodes returns the status of all voters and of the other live nodes, sorted by name. A voter that this daemon has never heard is dead
+// and has only a name, so that a reload does not hide it.
 func (m *LocalNode) Nodes() (out []Node) {
 	if m.gossip == nil {
 		return nil
@@ -47,6 +48,12 @@ func (m *LocalNode) Nodes() (out []Node) {
 			Certificates: n.Certificates,
 		})
 	}
+	for _, name := range m.cfg.Cluster.Voters {
+		if !slices.ContainsFunc(out, func(n Node) bool { return n.Name == name }) {
+			out = append(out, Node{Name: name, Connected: m.isConnected(name)})
+		}
+	}
+	slices.SortFunc(out, func(a, b Node) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 

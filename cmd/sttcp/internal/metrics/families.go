@@ -69,11 +69,11 @@ func families() []metricFamily {
 		},
 		{
 			"node_config_matches", "1 if the node has the same configuration as this one.",
-			gauge, ofNode, nodes(func(n cluster.Node) float64 { return one(n.ConfigMatches) }),
+			gauge, ofNode, describedNodes(func(n cluster.Node) float64 { return one(n.ConfigMatches) }),
 		},
 		{
 			"node_max_connections", "Size of the node's connection table; 0 for a witness.",
-			gauge, ofNode, nodes(func(n cluster.Node) float64 { return float64(n.MaxConnections) }),
+			gauge, ofNode, describedNodes(func(n cluster.Node) float64 { return float64(n.MaxConnections) }),
 		},
 
 		{
@@ -332,6 +332,17 @@ func nodes(value func(cluster.Node) float64) func(*admin.Status, addSampleFunc) 
 	return func(st *admin.Status, add addSampleFunc) {
 		for _, n := range st.Nodes {
 			add(value(n), n.Name)
+		}
+	}
+}
+
+// describedNodes is like nodes, but leaves out the nodes of which only the name is known. A zero would say that their configuration differs.
+func describedNodes(value func(cluster.Node) float64) func(*admin.Status, addSampleFunc) {
+	return func(st *admin.Status, add addSampleFunc) {
+		for _, n := range st.Nodes {
+			if n.Role != "" {
+				add(value(n), n.Name)
+			}
 		}
 	}
 }

@@ -46,6 +46,7 @@ func example() admin.Status {
 			{Name: "g1", Role: "gateway", Alive: true, Version: "1.2", ConfigMatches: true, Self: true, Connected: true},
 			{Name: "g2", Role: "gateway", Alive: true, Version: "1.1", Connected: true},
 			{Name: "g3", Role: "gateway", Version: "1.1", Connected: true},
+			{Name: "w1"},
 		},
 		Services: []status.Service{{
 			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Queued: 12, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Drifts: 78, Turns: order.Counts{Waits: 79, WaitSeconds: 0.5, Timeouts: 80}, Ended: map[string]uint64{"client_closed": 25},

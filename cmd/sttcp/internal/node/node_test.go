@@ -187,7 +187,7 @@ func TestWitness(t *testing.T) {
 	c := admin.Dial(filepath.Join(cfg.Node.RunDir, "admin.sock"), "")
 	defer c.Close()
 	st, err := c.Status(context.Background())
-	if err != nil || st.Role != "witness" || len(st.Nodes) != 1 || !st.Nodes[0].Self {
+	if err != nil || st.Role != "witness" || len(st.Nodes) != 3 || !st.Nodes[0].Self {
 		t.Errorf("%+v, %v", st, err)
 	}
 	sig <- syscall.SIGTERM

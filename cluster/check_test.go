@@ -73,3 +73,60 @@ func TestChecksShareServers(t *testing.T) {
 		}
 	})
 }
+
+// newStandby returns the election of a gateway that hears no other node. Its virtual IP has one service, whose server replies.
+func newStandby(t *testing.T, name string, voters ...string) *ShardElection {
+	server := netip.MustParseAddr("10.0.0.1")
+	cfg := newConfig(t)
+	cfg.Node.Name, cfg.Cluster.Voters = name, voters
+	cfg.VirtualIPs[0].Addresses = []configs.VIPAddress{{Address: netip.MustParseAddr("10.0.0.100")}}
+	cfg.VirtualIPs[0].Services = []configs.Service{{Ports: []configs.PortRange{{First: 80, Last: 80}}, Servers: []configs.Server{{Address: server}}}}
+	m, err := New(cfg, Options{Gateways: map[string]LocalShard{"front": standby{}}, Replication: standby{}, Log: slog.New(slog.DiscardHandler)})
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = m.Close() })
+	m.ask = func(_ context.Context, addr netip.AddrPort) bool { return addr.Addr() == server }
+	return m.elections[0]
+}
+
+// takesOver runs the checks for some leases, and reports whether the gateway has become active.
+func takesOver(e *ShardElection) bool {
+	for range 100 {
+		e.m.checkAll()
+		e.machine.Tick(now().Add(time.Hour))
+	}
+	return e.machine.State().Active
+}
+
+// TestTakeoverWithoutNames checks that only a gateway without a possible rival takes over while it cannot find the other nodes.
+func TestTakeoverWithoutNames(t *testing.T) {
+	for _, c := range []struct {
+		name            string
+		voters          []string
+		wasServed, want bool
+	}{
+		{"g1", []string{"g1", "g2", "g3"}, false, true},
+		{"g2", []string{"g1", "g2"}, false, false},
+		{"g2", []string{"g1", "g2"}, true, true},
+		{"g1", []string{"g1", "g2", "g3"}, true, false},
+	} {
+		fakeclock.Test(t, func(t *testing.T) {
+			e := newStandby(t, c.name, c.voters...)
+			e.m.awaitsNames = func() bool { return true }
+			onlyServer := e.m.ask
+			if c.wasServed {
+				e.m.ask = func(context.Context, netip.AddrPort) bool { return true }
+				e.m.checkAll()
+			}
+			e.m.ask = onlyServer
+			if got := takesOver(e); got != c.want {
+				t.Errorf("%+v: takeover is %t", c, got)
+			}
+			e.m.awaitsNames = func() bool { return false }
+			if !takesOver(e) {
+				t.Errorf("%+v: no takeover with DNS", c)
+			}
+		})
+	}
+}

@@ -5,10 +5,13 @@ import (
 	"context"
 	"errors"
 	"net"
+	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
@@ -73,8 +76,20 @@ func (n *remoteNode) dial() (*grpc.ClientConn, error) {
 // one has closed the stream during an outage.
 func dialWithKeepAlives(ctx context.Context, address string) (net.Conn, error) {
 	const every = 5 * time.Second
-	dialer := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: every, Interval: every}}
+	dialer := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: every, Interval: every}, Control: AvoidTemporarySource}
 	return dialer.DialContext(ctx, "tcp", address)
+}
+
+// AvoidTemporarySource is a net.Dialer's Control. It makes an IPv6 socket prefer a stable source address (RFC 5014). A temporary
+// address (RFC 8981) expires after some days, and the other nodes would then lose this node.
+func AvoidTemporarySource(network, _ string, c syscall.RawConn) error {
+	const preferPublic = 2 // IPV6_PREFER_SRC_PUBLIC
+	if !strings.HasSuffix(network, "6") {
+		return nil
+	}
+	return c.Control(func(fd uintptr) {
+		_ = unix.SetsockoptInt(int(fd), unix.SOL_IPV6, unix.IPV6_ADDR_PREFERENCES, preferPublic) // a sandbox may lack the option
+	})
 }
 
 // clientStream describes the caller's side of a stream, on which it sends messages of type Out and receives those of type In.

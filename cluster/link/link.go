@@ -15,6 +15,7 @@ package link
 import (
 	"context"
 	"log/slog"
+	"net/netip"
 	"sync"
 	"time"
 
@@ -60,7 +61,9 @@ type Options struct {
 	// twice this time.
 	Timeout time.Duration
 	Handler Handler
-	Log     *slog.Logger
+	// Admitted may be nil. It gets the source address of each stream that Handler.Admit has accepted.
+	Admitted func(node string, from netip.Addr)
+	Log      *slog.Logger
 }
 
 // Link manages the streams between this node and all others. Its methods may be called concurrently. Only Call and Close block, and no

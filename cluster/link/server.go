@@ -162,6 +162,10 @@ func (s streamServer) admit(ctx context.Context) (node string, err error) {
 	if err != nil {
 		return "", status.Error(codes.PermissionDenied, err.Error())
 	}
+	if admitted := s.link.opt.Admitted; admitted != nil {
+		caller, _ := peer.FromContext(ctx)
+		admitted(node, caller.Addr.(*net.TCPAddr).AddrPort().Addr().Unmap())
+	}
 	return node, nil
 }
 

@@ -7,10 +7,12 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/cluster/link"
 	"sttcp/configs"
 )
 
@@ -41,31 +43,54 @@ func AwaitNetwork(ctx context.Context, log *slog.Logger, try func() error) error
 	}
 }
 
-// findAddress returns the address in cluster.gossip. If that is unspecified, it returns this host's
-// source address towards the first node in cluster.join to which it has a route.
-func findAddress(c *configs.Cluster) (netip.Addr, error) {
-	if !c.Gossip.Addr().IsUnspecified() {
-		conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(c.Gossip.Addr(), 0)))
+// findAddress returns the address in cluster.gossip. If that is unspecified, it returns this host's source address towards the first
+// seed to which it has a route. But if a seed of that IP version is this host itself, it prefers that address: the operator has
+// chosen it, whereas the kernel may choose one that expires.
+func findAddress(cfg *configs.Config, seeds []string) (netip.Addr, error) {
+	if own := cfg.Cluster.Gossip.Addr(); !own.IsUnspecified() {
+		conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(own, 0)))
 		if err == nil {
 			err = conn.Close()
 		}
-		return c.Gossip.Addr(), err
+		return own, err
 	}
+	var first netip.Addr
 	var errs []error
-	for _, other := range c.Join {
-		conn, err := net.Dial("udp", other) // looks up the route and sends nothing
-		if err != nil {
-			errs = append(errs, err)
+	for _, seed := range seeds {
+		from, to, err := routeTo(seed)
+		errs = append(errs, err)
+		if err != nil || from.IsLoopback() {
 			continue
 		}
-		own := conn.LocalAddr().(*net.UDPAddr).AddrPort().Addr().Unmap()
-		_ = conn.Close()
-		if !own.IsLoopback() {
-			return own, nil
+		if !first.IsValid() {
+			first = from
+		}
+		if to.Is4() == first.Is4() && isOfHost(to) && !slices.Contains(cfg.VirtualAddresses(), to) {
+			return to, nil
 		}
 	}
-	if len(errs) > 0 {
-		return netip.Addr{}, errors.Join(errs...)
+	if first.IsValid() {
+		return first, nil
 	}
-	return netip.IPv4Unspecified(), nil // memberlist chooses an address
+	return netip.IPv4Unspecified(), errors.Join(errs...) // without an error, all nodes are on this host
+}
+
+// isOfHost reports whether an interface of this host has an address. Binding it would prove nothing with ip_nonlocal_bind.
+func isOfHost(address netip.Addr) bool {
+	all, _ := net.InterfaceAddrs() // after an error, the kernel's choice stands
+	return slices.ContainsFunc(all, func(a net.Addr) bool {
+		prefix, _ := netip.ParsePrefix(a.String())
+		return prefix.Addr() == address
+	})
+}
+
+// routeTo returns the addresses that a datagram to IP:PORT would have. It sends nothing.
+func routeTo(address string) (from, to netip.Addr, err error) {
+	dialer := net.Dialer{Control: link.AvoidTemporarySource}
+	conn, err := dialer.Dial("udp", address)
+	if err != nil {
+		return from, to, err
+	}
+	ipOf := func(a net.Addr) netip.Addr { return a.(*net.UDPAddr).AddrPort().Addr().Unmap() }
+	return ipOf(conn.LocalAddr()), ipOf(conn.RemoteAddr()), conn.Close()
 }

@@ -29,6 +29,10 @@ func checksum(shard string) uint32 { return crc32.ChecksumIEEE([]byte(shard)) }
 //
 // The metadata has room for about 60 claims. If the link is blocked too, two gateways can stay active for the other shards.
 func (g *Gossip) SetClaims(claims []ActiveClaim) {
+	list := g.list.Load()
+	if list == nil { // the caller repeats its claims
+		return
+	}
 	var numbers []uint64
 	for _, c := range claims {
 		number := c.Term<<termShift | uint64(checksum(c.Shard))
@@ -45,7 +49,7 @@ func (g *Gossip) SetClaims(claims []ActiveClaim) {
 	hasChanged := !slices.Equal(prev, g.meta.Claims)
 	g.mu.Unlock()
 	if hasChanged {
-		_ = g.list.UpdateNode(time.Nanosecond) // the timeout ends only the wait, not the broadcast
+		_ = list.UpdateNode(time.Nanosecond) // the timeout ends only the wait, not the broadcast
 	}
 }
 

@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -28,9 +29,7 @@ import (
 
 const (
 	hashLength   = 16                     // number of characters of each hash that a node publishes
-	joinEvery    = 500 * time.Millisecond // interval between attempts to join missing nodes
 	leaveTimeout = 500 * time.Millisecond // limits how long a node spends announcing that it is leaving
-	conflictFor  = 20 * joinEvery         // how long a duplicate node name is reported after it was last seen
 )
 
 // Node is a node that gossip has found. If its metadata is not readable, only Name and Alive are set.
@@ -61,12 +60,19 @@ type Options struct {
 
 // Gossip is this node's side of the membership protocol. Its methods may be called concurrently.
 type Gossip struct {
-	cfg         *configs.Config
-	opt         Options
-	configHash  string
-	list        *memberlist.Memberlist
-	stopJoining context.CancelFunc
-	joining     sync.WaitGroup
+	cfg        *configs.Config
+	opt        Options
+	configHash string
+	keys       *memberlist.Keyring
+	sockets    *transport
+	seeds      *seedList
+	conflicts  chan nameConflict // see NotifyConflict
+
+	list        atomic.Pointer[memberlist.Memberlist] // nil until this node knows its own address
+	awaitsNames atomic.Bool
+	stop        context.CancelFunc
+	starting    sync.WaitGroup // the goroutine that may still set list
+	running     sync.WaitGroup
 
 	mu         sync.Mutex
 	nodes      map[string]Node      // guarded by mu; all nodes that were ever alive, including this one
@@ -76,28 +82,52 @@ type Gossip struct {
 	conflict   nameConflict         // guarded by mu; the most recent conflict
 }
 
-// nameConflict is a second node that has claimed a name.
-type nameConflict struct {
-	name, address string
-	seenAt        time.Time
-}
-
-// Start listens at cluster.gossip and joins the nodes of cluster.join in the background. ctx only limits the wait
+// Start listens at cluster.gossip and joins the nodes of cluster.join in the background. It never waits for DNS. ctx only limits the wait
 // for the network, see AwaitNetwork. Unless Start returns an error, the caller must call Leave.
-func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, error) {
+func Start(ctx context.Context, cfg *configs.Config, opt Options) (g *Gossip, err error) {
+	g = newGossip(cfg, opt)
 	var own netip.Addr
-	err := AwaitNetwork(ctx, opt.Log, func() (err error) {
-		own, err = findAddress(cfg.Cluster)
-		return err
-	})
+	needsNames := len(g.seeds.names) > 0 && cfg.Cluster.Gossip.Addr().IsUnspecified()
+	if !needsNames {
+		err = AwaitNetwork(ctx, opt.Log, func() (err error) {
+			own, err = findAddress(cfg, g.seeds.addresses())
+			return err
+		})
+	}
 	if err != nil {
 		return nil, fmt.Errorf("find this node's address for other nodes; set cluster.gossip: %w", err)
 	}
-	if opt.Link.Addr().IsUnspecified() {
-		opt.Link = netip.AddrPortFrom(own, opt.Link.Port())
+	if g.keys, err = keyring(cfg.Cluster.SecretFile); err != nil {
+		return nil, err
 	}
-	g := &Gossip{cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], nodes: map[string]Node{}, claims: map[string][]uint64{}}
-	g.lastSeenAt = map[string]time.Time{}
+	if g.sockets, err = newTransport(cfg.Cluster.Gossip, cfg.VirtualAddresses()); err != nil {
+		return nil, fmt.Errorf("listen on cluster.gossip %v: %w", cfg.Cluster.Gossip, err)
+	}
+	if !needsNames {
+		if err := g.startMemberlist(own); err != nil {
+			return nil, errors.Join(err, g.sockets.Shutdown())
+		}
+	}
+	ctx, g.stop = context.WithCancel(context.Background())
+	for _, name := range g.seeds.names {
+		g.running.Go(func() { g.keepResolving(ctx, name) })
+	}
+	g.starting.Go(func() {
+		if g.awaitSeeds(ctx) {
+			g.running.Go(func() { g.keepJoining(ctx) })
+			g.running.Go(func() { g.reportNamesakes(ctx) })
+		}
+	})
+	return g, nil
+}
+
+// newGossip returns a Gossip without sockets, which knows only this node.
+func newGossip(cfg *configs.Config, opt Options) *Gossip {
+	g := &Gossip{
+		cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], seeds: newSeedList(cfg, opt.Log), conflicts: make(chan nameConflict, 1),
+		nodes: map[string]Node{}, claims: map[string][]uint64{}, lastSeenAt: map[string]time.Time{},
+	}
+	g.awaitsNames.Store(len(g.seeds.names) > 0)
 	g.meta = &Meta{
 		Daemon: rand.Uint64(), Link: opt.Link.String(), Role: string(cfg.Node.Role), Version: opt.Version, ConfigHash: g.configHash,
 		CertificatesHash: opt.Certificates[:min(len(opt.Certificates), hashLength)],
@@ -105,43 +135,37 @@ func Start(ctx context.Context, cfg *configs.Config, opt Options) (*Gossip, erro
 	if cfg.Node.Role == configs.RoleGateway {
 		g.meta.MaxConnections = uint32(cfg.TableSize())
 	}
-	if g.list, err = g.startMemberlist(own); err != nil {
-		return nil, err
-	}
-	ctx, g.stopJoining = context.WithCancel(context.Background())
-	g.joining.Go(func() { g.join(ctx) })
-	return g, nil
+	d := delegate{g}
+	d.NotifyJoin(&memberlist.Node{Name: cfg.Node.Name, Meta: d.NodeMeta(memberlist.MetaMaxSize)})
+	return g
 }
 
 // startMemberlist starts memberlist. own is the address at which other nodes reach this one.
-func (g *Gossip) startMemberlist(own netip.Addr) (*memberlist.Memberlist, error) {
-	keys, err := keyring(g.cfg.Cluster.SecretFile)
-	if err != nil {
-		return nil, err
-	}
-	at := g.cfg.Cluster.Gossip
-	sockets, err := newTransport(at, g.cfg.VirtualAddresses())
-	if err != nil {
-		return nil, fmt.Errorf("listen on cluster.gossip %v: %w", at, err)
+func (g *Gossip) startMemberlist(own netip.Addr) error {
+	if g.opt.Link.Addr().IsUnspecified() {
+		g.mu.Lock()
+		g.meta.Link = netip.AddrPortFrom(own, g.opt.Link.Port()).String()
+		g.mu.Unlock()
 	}
 	c := timing(g.cfg.Cluster.Timing)
 	c.Name = g.cfg.Node.Name
-	c.Keyring = keys
+	c.Keyring = g.keys
 	c.Logger = log.New(gossipLog{g.opt.Log, new(sync.Once)}, "", 0)
-	c.Transport = sockets
+	c.Transport = g.sockets
 	c.Delegate = delegate{g}
 	c.Events = delegate{g}
 	c.Conflict = delegate{g}
 	c.Ping = delegate{g}
-	c.BindAddr = at.Addr().String()
-	c.BindPort = sockets.port()
+	c.BindAddr = g.cfg.Cluster.Gossip.Addr().String()
+	c.BindPort = g.sockets.port()
 	c.AdvertiseAddr = own.String()
 	c.AdvertisePort = c.BindPort
 	list, err := memberlist.Create(c)
 	if err != nil {
-		return nil, fmt.Errorf("start gossip: %w", errors.Join(err, sockets.Shutdown()))
+		return fmt.Errorf("start gossip: %w", err)
 	}
-	return list, nil
+	g.list.Store(list)
+	return nil
 }
 
 // timing returns settings with which memberlist declares a silent node dead within about t.Lease. A false
@@ -152,8 +176,9 @@ func timing(t configs.Timing) *memberlist.Config {
 	c.ProbeTimeout = t.Heartbeat / 2
 	c.SuspicionMult = max(1, int(t.Lease/t.Heartbeat)-4)
 	c.GossipInterval = t.Heartbeat / 2
-	c.TCPTimeout = t.Lease           // a longer attempt to join during an outage would delay the next one
-	c.PushPullInterval = 5 * t.Lease // only this exchange informs a node whose firewall drops all datagrams
+	c.TCPTimeout = t.Lease                  // a longer attempt to join during an outage would delay the next one
+	c.PushPullInterval = 5 * t.Lease        // only this exchange informs a node whose firewall drops all datagrams
+	c.DeadNodeReclaimTime = time.Nanosecond // a dead node may return at another address at once; 0 would forbid that
 	return c
 }
 
@@ -174,39 +199,23 @@ func keyring(secretFile string) (*memberlist.Keyring, error) {
 	return memberlist.NewKeyring(keys[1:], keys[0])
 }
 
-// join tries to contact the nodes of cluster.join while some voters are missing, until ctx ends.
-func (g *Gossip) join(ctx context.Context) {
-	tick := time.NewTicker(joinEvery)
-	defer tick.Stop()
-	for {
-		if c := g.cfg.Cluster; len(c.Join) > 0 && g.list.NumMembers() < len(c.Voters) {
-			if _, err := g.list.Join(c.Join); err != nil {
-				g.opt.Log.Debug("some nodes in cluster.join are unreachable", "error", err)
-			}
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-tick.C:
-		}
-	}
-}
-
 // Leave announces to the other nodes that this node is stopping, and closes the sockets.
 func (g *Gossip) Leave() error {
-	g.stopJoining()
-	defer g.joining.Wait()
-	if err := g.list.Leave(leaveTimeout); err != nil {
+	g.stop()
+	g.starting.Wait()
+	defer g.running.Wait()
+	list := g.list.Load()
+	if list == nil {
+		return g.sockets.Shutdown()
+	}
+	if err := list.Leave(leaveTimeout); err != nil {
 		g.opt.Log.Debug("other nodes may report this node as failed, not as stopped", "error", err)
 	}
-	if err := g.list.Shutdown(); err != nil {
+	if err := list.Shutdown(); err != nil {
 		return fmt.Errorf("stop gossip: %w", err)
 	}
 	return nil
 }
-
-// Address returns the address at which this node gossips, as host:port.
-func (g *Gossip) Address() string { return g.list.LocalNode().Address() }
 
 // Nodes returns all nodes that were alive since the start, including this one, sorted by name.
 func (g *Gossip) Nodes() []Node {
@@ -215,7 +224,7 @@ func (g *Gossip) Nodes() []Node {
 	nodes := slices.SortedFunc(maps.Values(g.nodes), func(a, b Node) int { return strings.Compare(a.Name, b.Name) })
 	for i := range nodes {
 		if nodes[i].Name == g.conflict.name && time.Since(g.conflict.seenAt) < conflictFor {
-			nodes[i].Namesake = g.conflict.address
+			nodes[i].Namesake = g.conflict.second.String()
 		}
 	}
 	return nodes
@@ -266,6 +275,7 @@ func (d delegate) NotifyUpdate(member *memberlist.Node) {
 	case err != nil:
 		d.opt.Log.Warn("another node has an incompatible version: upgrade all nodes", "node", node.Name, "error", err)
 	case node.Name != d.cfg.Node.Name:
+		d.awaitsNames.Store(false)
 		d.opt.Up(node)
 	}
 }
@@ -280,15 +290,6 @@ func (d delegate) NotifyLeave(member *memberlist.Node) {
 	if node.Name != d.cfg.Node.Name {
 		d.opt.Down(node.Name)
 	}
-}
-
-// NotifyConflict records that two nodes have the same name (memberlist.ConflictDelegate).
-func (d delegate) NotifyConflict(existing, other *memberlist.Node) {
-	d.mu.Lock()
-	d.conflict = nameConflict{name: existing.Name, address: other.Address(), seenAt: time.Now()}
-	d.mu.Unlock()
-	d.opt.Log.Error("two nodes have the same name: change node.name of one of them",
-		"node", existing.Name, "first", existing.Address(), "second", other.Address())
 }
 
 // NotifyPingComplete records a node's reply to a probe (memberlist.PingDelegate).

@@ -32,20 +32,32 @@ type node struct {
 
 func (n node) Write(line []byte) (int, error) { n.events <- string(line); return len(line), nil }
 
+// Address returns the address at which the node gossips, as host:port.
+func (n node) Address() string { return n.list.Load().LocalNode().Address() }
+
 func start(t *testing.T, name, secret string, join ...string) node {
+	t.Helper()
+	return startWith(t, newConfig(t, name, secret, join...))
+}
+
+func newConfig(t *testing.T, name, secret string, join ...string) *configs.Config {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "secret")
 	if err := os.WriteFile(file, []byte(secret+"\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	n := node{events: make(chan string, 1000)}
-	cfg := &configs.Config{
-		Node: configs.Node{Name: name, Role: configs.RoleWitness},
+	return &configs.Config{
+		Node: configs.Node{Name: name, Role: configs.RoleWitness, StateDir: t.TempDir()},
 		Cluster: &configs.Cluster{
 			Gossip: netip.MustParseAddrPort("127.0.0.1:0"), Join: join, Voters: []string{"w1", "w2"}, SecretFile: file,
 			Timing: configs.Timing{Heartbeat: 200 * time.Millisecond, Lease: time.Second},
 		},
 	}
+}
+
+func startWith(t *testing.T, cfg *configs.Config) node {
+	t.Helper()
+	n := node{events: make(chan string, 1000)}
 	var err error
 	n.Gossip, err = Start(t.Context(), cfg, Options{
 		Link: netip.MustParseAddrPort("0.0.0.0:7947"), Log: slog.New(slog.NewTextHandler(n, nil)),

@@ -12,6 +12,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"sttcp/cluster/link"
 	"sttcp/takeover/listen"
 )
 
@@ -113,7 +114,8 @@ func (t *transport) WriteTo(b []byte, address string) (time.Time, error) {
 }
 
 func (t *transport) DialTimeout(address string, timeout time.Duration) (net.Conn, error) {
-	c, err := net.DialTimeout("tcp", address, timeout)
+	dialer := net.Dialer{Timeout: timeout, Control: link.AvoidTemporarySource}
+	c, err := dialer.Dial("tcp", address)
 	if err != nil {
 		return nil, err
 	}

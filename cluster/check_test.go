@@ -40,7 +40,7 @@ func TestChecksShareServers(t *testing.T) {
 				Services: []configs.Service{{Ports: []configs.PortRange{{First: 80, Last: 80}}, Servers: servers}},
 			})
 			gateways[fmt.Sprint(i)] = standby{}
-			want[address] = checkTries
+			want[address] = 2 * checkTries
 		}
 		m, err := New(cfg, Options{Gateways: gateways, Replication: standby{}, Log: slog.New(slog.DiscardHandler)})
 		if err != nil {
@@ -59,6 +59,7 @@ func TestChecksShareServers(t *testing.T) {
 			<-ctx.Done()
 			return false
 		}
+		m.askService = m.ask
 		for _, e := range m.elections {
 			e.machine.SetEligibility(now(), election.Eligible, nil)
 		}
@@ -87,6 +88,7 @@ func newStandby(t *testing.T, name string, voters ...string) *ShardElection {
 	}
 	t.Cleanup(func() { _ = m.Close() })
 	m.ask = func(_ context.Context, addr netip.AddrPort) bool { return addr.Addr() == server }
+	m.askService = m.ask
 	return m.elections[0]
 }
 
@@ -126,6 +128,21 @@ func TestTakeoverWithoutNames(t *testing.T) {
 			e.m.awaitsNames = func() bool { return false }
 			if !takesOver(e) {
 				t.Errorf("%+v: no takeover with DNS", c)
+			}
+		})
+	}
+}
+
+// TestServicePortIsSignOfLife blocks the link's port. An answer at a service's port must prevent the takeover, unless a lease guards
+// the virtual IP: its holder may have lost the voters, and must then be replaced quickly.
+func TestServicePortIsSignOfLife(t *testing.T) {
+	for _, isStateful := range []bool{false, true} {
+		fakeclock.Test(t, func(t *testing.T) {
+			e := newStandby(t, "g1", "g1", "g2")
+			e.cfg.Services = append(e.cfg.Services, configs.Service{Ports: []configs.PortRange{{First: 81, Last: 81}}, Stateful: isStateful})
+			e.m.askService = func(_ context.Context, addr netip.AddrPort) bool { return addr.String() == "10.0.0.100:81" }
+			if got := takesOver(e); got != isStateful {
+				t.Errorf("stateful is %t, takeover is %t", isStateful, got)
 			}
 		})
 	}

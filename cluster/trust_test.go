@@ -141,6 +141,7 @@ func newFixture(t *testing.T, name string, isActive bool) *fixture {
 	p := &fixture{linkHandler: linkHandler{m}, plane: plane}
 	p.addressReplies.Store(true)
 	m.gossip = &membership.Gossip{}
+	m.askService = func(context.Context, netip.AddrPort) bool { return false }
 	m.ask = func(ctx context.Context, addr netip.AddrPort) bool {
 		if addr.Addr() != frontAddress {
 			return true

@@ -49,6 +49,8 @@ func TestClosedLink(t *testing.T) {
 			}
 			const table = "table inet %s { chain c { type filter hook input priority 0; th dport %s drop; }; }"
 			nft("g1 g2", fmt.Sprintf(table, "apart", "7946-7947"))
+			nft("g1 g2", fmt.Sprintf("add chain inet apart out { type filter hook output priority 0; }; "+
+				"add rule inet apart out ip daddr %v drop; add rule inet apart out ip6 daddr %v drop", lab.VIP4, lab.VIP6)) // the liveness probes
 			nft(closed, fmt.Sprintf(table, "closed", "7947"))
 			w.Must(w.Launch(rig.Config{Voters: []string{"g1", "g2"}, Services: []rig.Service{{Name: "echo", Ports: "7"}}}))
 			for _, g := range w.Gateways {

@@ -23,9 +23,12 @@ const (
 	seedFileSlot = 4096
 )
 
-// lookUp resolves a host name. Without StrictErrors, a failed query for one IP version or one search domain would yield the other
-// queries' results, which may belong to another machine. Tests replace it.
-var lookUp = (&net.Resolver{StrictErrors: true}).LookupNetIP
+// resolver has StrictErrors, or a failed query for one IP version or one search domain would yield the other queries' results,
+// which may belong to another machine.
+var resolver = &net.Resolver{StrictErrors: true}
+
+// lookUp resolves a host name. Tests replace it.
+var lookUp = resolver.LookupNetIP
 
 // seedList holds the gossip addresses at which this node looks for other nodes. It resolves the host names in cluster.join itself,
 // because memberlist would block on a dead name server, accept half an answer, and forget the addresses during a DNS outage.

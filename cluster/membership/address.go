@@ -75,7 +75,8 @@ func findAddress(cfg *configs.Config, seeds []string) (netip.Addr, error) {
 	return netip.IPv4Unspecified(), errors.Join(errs...) // without an error, all nodes are on this host
 }
 
-// isOfHost reports whether an interface of this host has an address. Binding it would prove nothing with ip_nonlocal_bind.
+// isOfHost reports whether an interface of this host has an address. A successful bind would not prove that, because many hosts
+// permit binding to any address.
 func isOfHost(address netip.Addr) bool {
 	all, _ := net.InterfaceAddrs() // after an error, the kernel's choice stands
 	return slices.ContainsFunc(all, func(a net.Addr) bool {

@@ -14,7 +14,7 @@ import (
 // WaitComplete waits until a node's status has the connections of all shards, and all gateways that it knows are in sync.
 func (g *Gateway) WaitComplete(ctx context.Context) error {
 	return g.Until(ctx, "an answer for each shard", func(st admin.Status) error {
-		gateways := slices.DeleteFunc(st.Nodes, func(n cluster.Node) bool { return n.Role == admin.RoleWitness })
+		gateways := slices.DeleteFunc(st.Nodes, func(n cluster.Node) bool { return n.Role == admin.RoleWitness || n.Role == "" })
 		lacksStandby := func(shard cluster.VirtualIP) bool { return len(shard.Synced) < len(gateways) }
 		isUnknown := func(p status.ServiceProtection) bool { return p.Server.Survives == status.SurvivalUnknown }
 		if st.Starting || slices.ContainsFunc(st.VirtualIPs, lacksStandby) || slices.ContainsFunc(st.Protection, isUnknown) {

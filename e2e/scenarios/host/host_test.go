@@ -194,7 +194,8 @@ func TestNotifyInCluster(t *testing.T) {
 	for _, name := range []string{"g1", "g2"} {
 		h := w.Lab.Host(name)
 		c, wait := notifying(w, h, "g1", "g2")
-		_, err := h.Run(w.Ctx, "nft", "table inet split { chain c { type filter hook input priority 0; th dport 7946-7947 drop; }; }")
+		_, err := h.Run(w.Ctx, "nft", "table inet split { chain c { type filter hook input priority 0; th dport 7946-7947 drop; }; "+
+			"chain probes { type filter hook output priority 0; ip daddr "+lab.VIP4.String()+" drop; ip6 daddr "+lab.VIP6.String()+" drop; }; }")
 		w.Must(err)
 		w.Must(w.Launch(c, name))
 		waitRoles[w.Node(name)] = wait

@@ -67,7 +67,7 @@ func TestGatewaysWithOtherCertificates(t *testing.T) {
 	w.Operate("reload")
 	w.Must(active.Until(w.Ctx, "equal certificates", func(st admin.Status) error {
 		differs := slices.ContainsFunc(st.Findings, func(f status.Finding) bool { return f.Kind == status.CertificatesDiffer })
-		if differs || len(st.Nodes) < 2 {
+		if differs || !st.Nodes[0].Alive || !st.Nodes[1].Alive {
 			return fmt.Errorf("the findings are %v", st.Findings)
 		}
 		return nil

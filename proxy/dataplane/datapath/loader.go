@@ -20,6 +20,7 @@ import (
 	"sttcp/proxy/dataplane/datapath/bpfmap"
 	"sttcp/proxy/dataplane/datapath/relay"
 	"sttcp/proxy/types/conn"
+	"sttcp/takeover/announce"
 )
 
 // loader loads the programs once and takes over the maps that a previous daemon pinned.
@@ -137,6 +138,9 @@ func (l *loader) setConstants(spec *ebpf.CollectionSpec) error {
 		spec.Variables[planeVarPorts].Set(l.cfg.ports()),
 		spec.Variables[planeVarReserveRatio].Set(l.cfg.reserveRatio()),
 		spec.Variables[planeVarReplicates].Set(uint32(conn.Flag(l.cfg.Replicates))),
+		spec.Variables[planeVarLivenessMss].Set(uint32(announce.LivenessMSS)),
+		spec.Variables[planeVarLivenessWindow].Set(uint32(announce.LivenessWindow)),
+		spec.Variables[planeVarLivenessAnswerMss].Set(uint32(announce.LivenessAnswerMSS)),
 		spec.Variables[planeVarTracesAll].Set(uint32(conn.Flag(l.cfg.TracesAll))),
 		spec.Variables[planeVarStorePages].Set(spec.Maps[planeMapPages].MaxEntries),
 		spec.Variables[planeVarStoreId].Set(l.storeID),

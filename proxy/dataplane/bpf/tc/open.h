@@ -330,8 +330,16 @@ static __always_inline struct entry *open_connection(struct __sk_buff *skb, stru
 
 /* ---- packets without a connection ---- */
 
-/* reject builds the reply to a packet without a connection, as a host does (RFC 9293, 3.10.7.1).
- * plane() sends it later, because the eBPF stack has no room for another call here. */
+/* reply_to_sender makes plane() send w->step.out[CLIENT] to the sender of a packet without a connection. The eBPF stack has no
+ * room for another call here. */
+static __always_inline void reply_to_sender(struct workspace *w)
+{
+	w->to[CLIENT].to = tuple_reverse(&w->packet.tuple);
+	w->to[CLIENT].hop = (struct hop){.ifindex = w->offer.ifindex, .until = w->now};
+	w->rejected = 1;
+}
+
+/* reject builds the reply to a packet without a connection, as a host does (RFC 9293, 3.10.7.1). */
 static __always_inline int reject(struct workspace *w, const struct globals *set)
 {
 	struct segment *in = &w->step.in, *out = &w->step.out[CLIENT];
@@ -347,9 +355,7 @@ static __always_inline int reject(struct workspace *w, const struct globals *set
 		out->flags |= TCP_ACK;
 		out->ack = in->seq + in->len + !!(in->flags & TCP_SYN) + !!(in->flags & TCP_FIN);
 	}
-	w->to[CLIENT].to = tuple_reverse(&w->packet.tuple);
-	w->to[CLIENT].hop = (struct hop){.ifindex = w->offer.ifindex, .until = w->now};
-	w->rejected = 1;
+	reply_to_sender(w);
 	return drop_packet(DROP_UNKNOWN);
 }
 

@@ -106,7 +106,7 @@ struct workspace {
 	__u8 renewed;        /* send_to() has looked up a next hop, which must be stored */
 	__u8 keeps_lock;     /* the entry stays locked until the payload for the client has left */
 	__u8 too_narrow;     /* the end whose route's MTU is too small for the packet, or ENDS */
-	__u8 rejected;       /* the packet belongs to no connection, and the data plane must send a RST */
+	__u8 rejected;       /* the packet belongs to no connection, and the data plane must reply to it */
 	__u8 waits;          /* the packet must go to the queue that `waiter` names */
 	__u8 header_len;     /* length of the PROXY header */
 	__u8 charge_summary; /* charge_summary() of the entry before the step (load.h) */

@@ -4,6 +4,8 @@ import (
 	"context"
 	"net/netip"
 	"time"
+
+	"sttcp/takeover/dns"
 )
 
 // joinEvery is the interval between attempts to join missing nodes, and between lookups of their names.
@@ -27,10 +29,11 @@ func (g *Gossip) lacksVoters() bool {
 
 // keepResolving looks up a name until ctx ends, whenever voters are missing or the last lookup has failed.
 func (g *Gossip) keepResolving(ctx context.Context, name string) {
-	hasAnswer := g.seeds.resolve(ctx, name)
+	host := &dns.Host{Name: name}
+	hasAnswer := g.seeds.resolve(ctx, host)
 	for sleep(ctx, joinEvery) {
 		if !hasAnswer || g.lacksVoters() {
-			hasAnswer = g.seeds.resolve(ctx, name)
+			hasAnswer = g.seeds.resolve(ctx, host)
 		}
 	}
 }

@@ -2,7 +2,6 @@ package membership
 
 import (
 	"context"
-	"log/slog"
 	"net"
 	"net/netip"
 	"os"
@@ -14,6 +13,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/takeover/dns"
 )
 
 type nameServer int32
@@ -31,15 +31,17 @@ func fakeDNS(t *testing.T, first nameServer) (set func(nameServer)) {
 	state.Store(int32(first))
 	original := lookUp
 	t.Cleanup(func() { lookUp = original })
-	lookUp = func(ctx context.Context, _, _ string) ([]netip.Addr, error) {
-		switch now := nameServer(state.Load()); now {
+	lookUp = func(_ *dns.Host, ctx context.Context) ([]netip.Addr, error) {
+		switch nameServer(state.Load()) {
 		case working:
 			return []netip.Addr{netip.MustParseAddr("127.0.0.1")}, nil
 		case silent:
 			<-ctx.Done()
 			return nil, ctx.Err()
+		case withoutNames:
+			return nil, nil
 		default:
-			return nil, &net.DNSError{IsNotFound: now == withoutNames}
+			return nil, &net.DNSError{}
 		}
 	}
 	return func(next nameServer) { state.Store(int32(next)) }
@@ -83,44 +85,6 @@ func TestNextDaemonNeedsNoDNS(t *testing.T) {
 		second := startWith(t, cfg)
 		labtest.WaitFor(t, func() bool { return len(second.Nodes()) == 2 })
 		second.leave(t)
-	}
-}
-
-// TestHalfAnswerIsIgnored uses a name server that answers the query for IPv4, and fails that for IPv6 in the first round.
-func TestHalfAnswerIsIgnored(t *testing.T) {
-	server, err := net.ListenPacket("udp", "127.0.0.1:0")
-	labtest.Must(t, err)
-	defer server.Close()
-	var isRepaired atomic.Bool
-	go func() {
-		const header, typeA, serverFailure = 12, 1, 2
-		for query := make([]byte, 512); ; {
-			_, from, err := server.ReadFrom(query)
-			if err != nil {
-				return
-			}
-			question := query[header : header+slices.Index(query[header:], 0)+5]
-			reply := slices.Concat(query[:2], []byte{0x85, 0x80, 0, 1, 9: 0}, question)
-			if question[len(question)-3] == typeA {
-				reply[7] = 1 // the number of answers
-				reply = append(reply, 0xc0, header, 0, typeA, 0, 1, 0, 0, 0, 9, 0, 4, 127, 0, 0, 1)
-			} else if !isRepaired.Load() {
-				reply[3] |= serverFailure
-			}
-			_, _ = server.WriteTo(reply, from)
-		}
-	}()
-	resolver.PreferGo = true
-	resolver.Dial = func(context.Context, string, string) (net.Conn, error) {
-		return net.Dial("udp", server.LocalAddr().String())
-	}
-	defer func() { resolver.PreferGo, resolver.Dial = false, nil }()
-	seeds := newSeedList(newConfig(t, "w1", secret, "w2.test.:7946"), slog.New(slog.DiscardHandler))
-	for _, want := range [][]string{nil, {"127.0.0.1:7946"}} {
-		if seeds.resolve(t.Context(), "w2.test."); !slices.Equal(seeds.addresses(), want) {
-			t.Errorf("%v, want %v", seeds.addresses(), want)
-		}
-		isRepaired.Store(true)
 	}
 }
 

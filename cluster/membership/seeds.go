@@ -14,6 +14,7 @@ import (
 	"sync"
 
 	"sttcp/configs"
+	"sttcp/takeover/dns"
 	"sttcp/takeover/statefile"
 )
 
@@ -23,12 +24,8 @@ const (
 	seedFileSlot = 4096
 )
 
-// resolver has StrictErrors, or a failed query for one IP version or one search domain would yield the other queries' results,
-// which may belong to another machine.
-var resolver = &net.Resolver{StrictErrors: true}
-
 // lookUp resolves a host name. Tests replace it.
-var lookUp = resolver.LookupNetIP
+var lookUp = (*dns.Host).LookUp
 
 // seedList holds the gossip addresses at which this node looks for other nodes. It resolves the host names in cluster.join itself,
 // because memberlist would block on a dead name server, accept half an answer, and forget the addresses during a DNS outage.
@@ -96,19 +93,22 @@ func (s *seedList) save() error {
 	return errors.Join(file.Write(content), file.Close())
 }
 
+var errNoAddress = errors.New("the name has no address")
+
 // resolve looks up one name, and reports whether it has got an answer. After a failure, the name keeps its last addresses.
-func (s *seedList) resolve(ctx context.Context, name string) bool {
-	found, err := lookUp(ctx, "ip", name)
+func (s *seedList) resolve(ctx context.Context, host *dns.Host) bool {
+	name := host.Name
+	found, err := lookUp(host, ctx)
 	if ctx.Err() != nil {
 		return false
 	}
-	for i, a := range found {
-		found[i] = a.Unmap()
+	if err == nil && len(found) == 0 {
+		err = errNoAddress
 	}
 	s.mu.Lock()
 	last, hadFailed := s.resolved[name], s.errs[name] != nil
 	s.errs[name] = err
-	hasChanged := err == nil && !haveSameAddresses(found, last)
+	hasChanged := err == nil && !slices.Equal(found, last)
 	if hasChanged {
 		s.resolved[name] = found
 	}
@@ -122,14 +122,6 @@ func (s *seedList) resolve(ctx context.Context, name string) bool {
 		}
 	}
 	return err == nil
-}
-
-// haveSameAddresses ignores the order, because name servers rotate their answers.
-func haveSameAddresses(a, b []netip.Addr) bool {
-	sorted := func(list []netip.Addr) []netip.Addr {
-		return slices.SortedFunc(slices.Values(list), netip.Addr.Compare)
-	}
-	return slices.Equal(sorted(a), sorted(b))
 }
 
 // suggest adds an address from which a node has contacted this one. It replaces that node's previous suggestion.
@@ -176,6 +168,5 @@ func (s *seedList) wasLookedUp(name string) bool {
 
 // isKnown reports whether a name has an address, or does not exist according to the name server.
 func (s *seedList) isKnown(name string) bool {
-	failure, _ := errors.AsType[*net.DNSError](s.errs[name])
-	return s.hasAddress(name) || failure != nil && failure.IsNotFound
+	return s.hasAddress(name) || errors.Is(s.errs[name], errNoAddress)
 }

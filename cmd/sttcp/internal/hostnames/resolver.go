@@ -8,8 +8,8 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/proxy/support/dns"
 	"sttcp/proxy/support/wait"
+	"sttcp/takeover/dns"
 )
 
 // Interval is the time between two lookups of a name.

@@ -38,7 +38,9 @@ func startNameServer(t *testing.T) *atomic.Pointer[zone] {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = socket.Close() })
-	strictResolver.Dial = func(context.Context, string, string) (net.Conn, error) { return net.Dial("udp4", socket.LocalAddr().String()) }
+	strictResolver.Dial = func(context.Context, string, string) (net.Conn, error) {
+		return net.Dial("udp4", socket.LocalAddr().String())
+	}
 	current := &atomic.Pointer[zone]{}
 	go func() {
 		buffer := make([]byte, 1500)

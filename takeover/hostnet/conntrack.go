@@ -15,7 +15,11 @@ var overflows struct {
 	sync.Mutex
 	drops  uint32
 	seenAt time.Time // when drops had last grown
+	readAt time.Time
 }
+
+// readInterval limits how often the counters are read, because the death of a machine lets thousands of checks ask.
+const readInterval = 20 * time.Millisecond
 
 // ConntrackOverflowedSince reports whether the host may have dropped a packet since a time, because its connection tracking table was
 // full. The kernel drops the first packet of a new connection then, also of the host's own, and tells the socket nothing.
@@ -24,6 +28,10 @@ var overflows struct {
 func ConntrackOverflowedSince(since time.Time) bool {
 	overflows.Lock()
 	defer overflows.Unlock()
+	if time.Since(overflows.readAt) < readInterval {
+		return overflows.seenAt.After(since)
+	}
+	overflows.readAt = time.Now()
 	if drops, isKnown := conntrackDrops(); isKnown && drops != overflows.drops {
 		overflows.drops, overflows.seenAt = drops, time.Now()
 	}

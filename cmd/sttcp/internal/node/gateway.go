@@ -175,11 +175,7 @@ func (g *gateway) serveInCluster() (err error) {
 		}
 		return g.cluster.HandOver(drain)
 	})
-	stopSharing, err := g.cluster.StartSharing()
-	if err != nil {
-		return err
-	}
-	g.done.addStop(stopSharing)
+	g.done.addStop(g.cluster.StartSharing())
 	return nil
 }
 

@@ -140,7 +140,7 @@ func (g *Gateway) Join(ctx context.Context) error {
 // StartSharing adds the addresses that all gateways share, so that routers begin to send packets here. Until stop is called,
 // it removes such an address whenever this gateway is cut off, and can neither serve packets nor pass them on. Otherwise the
 // routers might still learn the route over another interface.
-func (g *Gateway) StartSharing() (stop func(), err error) {
+func (g *Gateway) StartSharing() (stop func()) {
 	return g.shared.start(func(s *shard) bool { return !g.Member.Election(s.cfg.Name).IsCutOff() })
 }
 

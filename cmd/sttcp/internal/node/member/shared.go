@@ -28,20 +28,21 @@ type sharedAddresses struct {
 
 // start adds all shared addresses to the host. Until stop is called, it then keeps an address only while isConnected is true
 // for at least one of its shards.
-func (h *sharedAddresses) start(isConnected func(*shard) bool) (stop func(), err error) {
+func (h *sharedAddresses) start(isConnected func(*shard) bool) (stop func()) {
 	if len(host.SharedAddrs(h.cfg)) == 0 {
-		return func() {}, nil
+		return func() {}
 	}
-	if err := h.share(func(*shard) bool { return true }); err != nil {
-		return nil, err
+	share := func(isWanted func(*shard) bool) {
+		if err := h.share(isWanted); err != nil { // a missing interface must not end the daemon, which other virtual IPs need
+			h.log.Error("cannot change the shared addresses", "error", err)
+		}
 	}
+	share(func(*shard) bool { return true })
 	return wait.Go(func(ctx context.Context) {
 		for wait.Sleep(ctx, h.cfg.Cluster.Timing.Heartbeat) {
-			if err := h.share(isConnected); err != nil {
-				h.log.Error("cannot change the shared addresses", "error", err)
-			}
+			share(isConnected)
 		}
-	}), nil
+	})
 }
 
 // share gives the host the shared addresses of the shards that meet a condition, and removes the others.

@@ -3,8 +3,8 @@ package controller
 import "time"
 
 // pausePerService determines the shortest time between two decisions that health checks cause in a group. A decision takes
-// about a twentieth of it.
-const pausePerService = 250 * time.Microsecond
+// about a thirtieth of it.
+const pausePerService = 400 * time.Microsecond
 
 // checkBatch lets a group decide once for the results of many health checks. The death of a machine fails the checks of all its
 // services, and each decision visits all of them, so the cost would otherwise grow with the square of their number. The first result

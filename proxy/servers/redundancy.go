@@ -95,12 +95,13 @@ func (a *redundancyAdvisor) whyUncertain(svc int) string {
 
 // outage describes a service with no server up. ok is false if a server is up.
 func (a *redundancyAdvisor) outage(svc int) (p Redundancy, ok bool) {
+	isUp := func(st Status) bool { return st.State == Up || st.State == Diverged }
+	if slices.ContainsFunc(a.effectEmitter.status[svc], isUp) {
+		return p, false
+	}
 	var all []string
 	for srv, name := range a.catalog[svc].ServerNames() {
 		st := a.effectEmitter.statusOf(svc, srv)
-		if st.State == Up || st.State == Diverged {
-			return p, false
-		}
 		all = append(all, fmt.Sprintf("%s is %s (%s)", name, st.State, st.Reason))
 		p.Help = cmp.Or(p.Help, a.remedy(svc, srv, st.State))
 	}

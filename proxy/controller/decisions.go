@@ -108,8 +108,8 @@ func (f *decisionsFile) writeIfDue() {
 type groupState struct {
 	catalog  catalog.Group
 	file     *decisionsFile
-	newest   servers.Decisions // may not be on disk yet
-	unstored decisionsVersion  // the version that contains the last command; zero once it is stored
+	newest   *servers.Decisions // may not be on disk yet; never changed, only replaced
+	unstored decisionsVersion   // the version that contains the last command; zero once it is stored
 }
 
 // decisionsVersion identifies a set of decisions. Each state machine numbers its own decisions, and a group's machine can be replaced.
@@ -120,13 +120,13 @@ type decisionsVersion struct {
 
 // memory returns the newest decisions in the form in which gateways store and exchange them.
 func (s *groupState) memory() servers.PersistentState {
-	return servers.PersistentState{Groups: []servers.Decisions{s.newest}}
+	return servers.PersistentState{Groups: []servers.Decisions{*s.newest}}
 }
 
 // restore extracts the group's decisions from m, which may come from another gateway. That gateway's configuration may be missing a service
 // or a server, so this gateway's own decisions fill the gaps.
 func (s *groupState) restore(m servers.PersistentState) servers.Decisions {
-	own := servers.PersistentState{Prev: []servers.Decisions{s.newest}}
+	own := servers.PersistentState{Prev: []servers.Decisions{*s.newest}}
 	return m.With(own).With(s.file.inherited).Restore(s.catalog.Latest(), time.Now())
 }
 
@@ -150,16 +150,22 @@ type decisionsEncoder struct{ all, marks func() []byte }
 // publish makes the newest decisions available through Shard.Decisions. It runs in the loop, which must stay fast, so they
 // are encoded lazily by the first reader.
 func (p *decisionPublisher) publish() {
-	var newest servers.PersistentState
-	for _, l := range p.groupStates {
-		newest.Groups = append(newest.Groups, l.newest)
+	groups := make([]*servers.Decisions, len(p.groupStates))
+	for i, l := range p.groupStates {
+		groups[i] = l.newest
+	}
+	newest := func() (all servers.PersistentState) {
+		for _, d := range groups {
+			all.Groups = append(all.Groups, *d)
+		}
+		return all
 	}
 	all := sync.OnceValue(func() []byte {
-		encoded, err := newest.Encode()
+		encoded, err := newest().Encode()
 		if err != nil {
 			p.log.Error("cannot encode the decisions about servers for other gateways", "error", err)
 		}
 		return encoded
 	})
-	p.encoded.Store(&decisionsEncoder{all: all, marks: sync.OnceValue(func() []byte { return newest.Marks().Encode() })})
+	p.encoded.Store(&decisionsEncoder{all: all, marks: sync.OnceValue(func() []byte { return newest().Marks().Encode() })})
 }

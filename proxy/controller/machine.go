@@ -19,7 +19,7 @@ func (g *group) newMachine(decisions servers.Decisions, start servers.StartupSta
 	g.batch.drop()
 	g.externalState.addTo(&start)
 	g.machine, effects = servers.New(g.catalog.Latest(), decisions, start, time.Now())
-	g.groupState.newest = g.machine.Decisions()
+	g.groupState.newest = new(g.machine.Decisions())
 	g.counter.latest = nil
 	return slices.DeleteFunc(effects, func(e servers.Effect) bool {
 		_, isChange := e.(servers.StateChanged)
@@ -77,7 +77,7 @@ func (g *group) follow(persistentState servers.PersistentState) {
 
 // lead makes a stateful group decide under a new lease. See Shard.Lead.
 func (g *group) lead(ballot uint64, persistentState servers.PersistentState, inSync bool) {
-	if g.groupState.restore(persistentState).Predate(g.groupState.newest) {
+	if g.groupState.restore(persistentState).Predate(*g.groupState.newest) {
 		persistentState = servers.PersistentState{}
 	}
 	decisions, start := g.groupState.restore(persistentState), g.start()

@@ -85,7 +85,7 @@ func (w *stateWriter) write(preferred ...servers.Decisions) error {
 	err := w.loop.call(func() error {
 		for i, g := range w.groups {
 			versions[i] = decisionsVersion{g.machine, g.groupState.newest.Number}
-			newest.Groups = append(newest.Groups, g.groupState.newest)
+			newest.Groups = append(newest.Groups, *g.groupState.newest)
 		}
 		return nil
 	})

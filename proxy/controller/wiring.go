@@ -188,7 +188,7 @@ func (c *Controller) newGroup(services serviceList, registry *staleRegistry) *gr
 		catalog: members, services: services, leadership: groupLeadership{firstShard: shard, isStateful: members.IsStateful()},
 		events: toGroup, loop: c.loop, plane: c.plane, source: c.source, log: c.log, decisionPublisher: &shard.decisionPublisher, primaries: c.primaries,
 
-		groupState:  &groupState{catalog: members, file: c.decisions},
+		groupState:  &groupState{catalog: members, file: c.decisions, newest: &servers.Decisions{}},
 		writer:      &dataplaneWriter{services: services, plane: c.plane, observer: c.observer},
 		watchBreaks: &standbyWatchBreaks{services: services.where(isStateful), events: toGroup, heard: &shard.heard},
 		counter:     &connCounter{catalog: members, plane: c.plane},

@@ -14,6 +14,7 @@ import (
 	"strings"
 
 	"github.com/vishvananda/netlink"
+	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
 	"sttcp/proxy/dataplane/datapath"
@@ -49,15 +50,21 @@ type route struct {
 // Read looks up the interfaces and the routes to all servers. A server that has no route now keeps its route from prev, and its health
 // checks fail. For the first call, pass the zero Table.
 func Read(cfg *configs.Config, prev *Table) (*Table, error) {
-	all, linksErr := hostnet.Links(&netlink.Handle{})
+	kernel, err := netlink.NewHandle(unix.NETLINK_ROUTE) // one socket for the routes to all servers
+	if err != nil {
+		return nil, fmt.Errorf("read the host's routes: %w", err)
+	}
+	defer kernel.Close()
+	all, linksErr := hostnet.Links(kernel)
 	addrs, addrsErr := hostnet.Addrs()
 	if err := errors.Join(linksErr, addrsErr); err != nil {
 		return nil, err
 	}
 	t := &Table{routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{}, clustered: cfg.Cluster != nil}
+	host := hostView{kernel, all, addrs}
 	for vip, s := range cfg.Services() {
 		for _, server := range s.Servers {
-			t.add(vip, server.Address, addrs, prev)
+			t.add(vip, server.Address, host, prev)
 		}
 	}
 	t.sortInterfaces(cfg, all)
@@ -92,13 +99,13 @@ func (t *Table) sortInterfaces(cfg *configs.Config, all []netlink.Link) {
 	}
 }
 
-// add looks up the route to a server of a virtual IP, if it has an address. addrs are the addresses of this host.
-func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, addrs []netlink.Addr, prev *Table) {
+// add looks up the route to a server of a virtual IP, if it has an address.
+func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, host hostView, prev *Table) {
 	if !server.IsValid() {
 		return
 	}
 	if _, isKnown := t.routes[server]; !isKnown {
-		found, err := routeTo(server, addrs)
+		found, err := host.routeTo(server)
 		if err != nil {
 			found = prev.routes[server]
 		}
@@ -117,9 +124,16 @@ func (t *Table) HasSameRoutes(other *Table) bool {
 // InterfaceTo returns the index of the interface that leads to a server, or 0 if none is known.
 func (t *Table) InterfaceTo(server netip.Addr) int { return t.routes[server].index }
 
-// routeTo asks the kernel for the route to a server. addrs are the addresses of this host.
-func routeTo(server netip.Addr, addrs []netlink.Addr) (r route, err error) {
-	routes, err := netlink.RouteGet(server.AsSlice())
+// hostView is the host's network during one call of Read.
+type hostView struct {
+	kernel *netlink.Handle
+	links  []netlink.Link
+	addrs  []netlink.Addr
+}
+
+// routeTo asks the kernel for the route to a server.
+func (h hostView) routeTo(server netip.Addr) (r route, err error) {
+	routes, err := h.kernel.RouteGet(server.AsSlice())
 	if err != nil {
 		return r, err
 	}
@@ -127,10 +141,11 @@ func routeTo(server netip.Addr, addrs []netlink.Addr) (r route, err error) {
 		return r, errors.New("no route")
 	}
 	r.index = routes[0].LinkIndex
-	link, err := netlink.LinkByIndex(r.index)
-	if err != nil {
-		return r, err
+	i := slices.IndexFunc(h.links, func(l netlink.Link) bool { return l.Attrs().Index == r.index })
+	if i < 0 {
+		return r, errors.New("the route's interface is new") // its arrival causes another call of Read
 	}
+	link := h.links[i]
 	r.device = link.Attrs().Name
 	if link.Attrs().Flags&net.FlagLoopback == 0 {
 		r.mtu = lowerLimit(link.Attrs().MTU, ownMTU(routes[0], server))
@@ -140,7 +155,7 @@ func routeTo(server netip.Addr, addrs []netlink.Addr) (r route, err error) {
 		r.address = own.Unmap()
 		return r, nil
 	}
-	for _, a := range addrs {
+	for _, a := range h.addrs {
 		if network := prefixOf(a.IPNet); a.LinkIndex == r.index && network.Contains(server) {
 			r.network, r.address = network, network.Addr()
 			break

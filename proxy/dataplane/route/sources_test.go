@@ -25,7 +25,7 @@ func TestMoreSources(t *testing.T) {
 		address := netip.MustParseAddr(s.address)
 		subnet, _ := netip.ParsePrefix(s.subnet)
 		table.routes[address] = route{network: subnet}
-		table.add(vip, address, nil, nil)
+		table.add(vip, address, hostView{}, nil)
 	}
 	for _, s := range servers {
 		if got := fmt.Sprint(table.MoreSources(vip, netip.MustParseAddr(s.address))); got != s.want {

@@ -13,7 +13,7 @@ func (m *LocalNode) AcceptCalls(accept func(node string) link.Responder) { m.acc
 
 func (h linkHandler) Accept(node string) (link.Responder, error) {
 	if h.accept == nil {
-		return nil, errors.New("it has no virtual IP with spread")
+		return nil, errors.New("it accepts no commands")
 	}
 	return h.accept(node), nil
 }

@@ -32,6 +32,17 @@ func summary(p *Controller) string {
 	return strings.TrimSuffix(b.String(), ", ")
 }
 
+// TestNameOfTwoHostsIsRefused checks that a command does not take out two machines that merely have the same name.
+func TestNameOfTwoHostsIsRefused(t *testing.T) {
+	p, _ := newFakeWith(t, strings.Replace(example, "name: d1", "name: s1", 1), t.TempDir())
+	defer p.finish(t)
+	before := summary(p)
+	_, err := p.Operations().Run(t.Context(), ops.Operation{Action: servers.MaintServer, Name: "s1", Confirmed: true})
+	if !errors.Is(err, ops.ErrAmbiguous) || summary(p) != before {
+		t.Errorf("the error is %v, and the servers are %s", err, summary(p))
+	}
+}
+
 func TestOperations(t *testing.T) {
 	dir := t.TempDir()
 	p, k := newFake(t, dir)
@@ -47,7 +58,6 @@ func TestOperations(t *testing.T) {
 			t.Errorf("%s %s: %v, want %v", a, name, err, want)
 		}
 	}
-	operation(servers.MaintServer, "s1", ops.ErrAmbiguous)
 	operation(servers.MaintServer, "s9", ops.ErrUnknown)
 	operation(servers.FreezeService, "files", ops.ErrUnknown)
 	k.events()

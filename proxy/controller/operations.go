@@ -42,6 +42,9 @@ func (g *group) Do(operation servers.Operation, loads [][]servers.ConnCounts, cl
 		}
 		prevReturn := g.lastReturn
 		effects, err := g.machine.Do(time.Now(), operation)
+		if operation.IsPreview {
+			return err
+		}
 		g.carryOut(effects)
 		g.groupState.unstored = decisionsVersion{g.machine, g.groupState.newest.Number}
 		g.groupState.file.writeSoon()

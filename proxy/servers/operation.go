@@ -53,6 +53,7 @@ type Operation struct {
 	// only freezes that the command may end.
 	FreezeIDs []string
 	Limit     time.Duration // for FreezeService: the freeze ends automatically after this time; 0: never
+	IsPreview bool          // Group.Do only checks whether it would accept the command
 }
 
 // command is an Operation with the services to which it applies. These lists are empty if its target is a service.

@@ -158,7 +158,6 @@ func TestStandbyNamesActive(t *testing.T) {
 	wantAnswer(d, "switchover front4", "is served by "+active, "standby in sync: "+d.Gateway.Host.Name)
 	wantAnswer(d, "status", "is a standby for virtual IP front4: the active gateway "+active)
 	wantAnswer(d, "status --json", `"front4": "`+active)
-	d.Refused(active+" is the active gateway", "server", "drain", "s1")
 	d.Refused("the active gateway "+active, "connections", "failover", "10.8.0.1")
 	d.WaitEvent(nodeevents.Takeover, "to:"+active)
 	wantAnswer(d, "reload", "is served by "+active, "standby in sync: "+d.Gateway.Host.Name)

@@ -93,7 +93,10 @@ func (o *runningOperation) host() string {
 	if isAboutService(o.Action) {
 		return ""
 	}
-	server := o.concerned()[0].Servers[o.target]
+	return hostName(o.concerned()[0].Servers[o.target])
+}
+
+func hostName(server catalog.Server) string {
 	if server.IsReplica {
 		return server.ClusterName()
 	}
@@ -145,6 +148,7 @@ func (o *runningOperation) remainder(ctx context.Context, what gatewayStep, serv
 // askOthers asks the other gateways to carry out a step for those of the given services that spread.
 func (o *runningOperation) askOthers(what gatewayStep, services []*catalog.Service) []Response {
 	request := Request{Operation: o.Operation, Step: what, Host: o.host()}
+	request.Operation.Services = []string{o.subjects()[0].Name}
 	request.Operation.Timeout = max(time.Until(o.deadline), time.Nanosecond) // 0 would mean the default
 	for _, s := range only(services, spreads) {
 		request.Services = append(request.Services, s.Name)
@@ -199,10 +203,11 @@ func (re *RemoteExecutor) Do(ctx context.Context, r Request) (Response, error) {
 	if err := r.Step.check(r.Operation.Action, len(r.Services)); err != nil {
 		return Response{}, err
 	}
-	e, err := re.runner.newExecution(r.Operation)
+	targets, err := re.runner.findTargets(r.Operation)
 	if err != nil {
 		return Response{}, err
 	}
+	e := re.runner.newExecution(r.Operation, targets[0]) // askOthers limits the operation to one group
 	e.aimAtReplica(r.Host)
 	services := only(e.group.Catalog(), func(s *catalog.Service) bool { return s.Spreads && slices.Contains(r.Services, s.Name) })
 	if len(services) != len(r.Services) || e.host() != r.Host {

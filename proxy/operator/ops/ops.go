@@ -1,10 +1,10 @@
 // Package ops carries out operators' commands: drain, maint, ready, promote and discard for a server (server.go), freeze and
 // thaw for a service (service.go), and kill and failover for connections (connection.go).
 //
-// An operation runs in its caller's goroutine. It submits the command to the servers' state machine (see Group), and then
+// An operation submits the command to the servers' state machine (see Group), and then
 // polls until the command has taken full effect. A drain, for example, waits until no connection needs the server. The work
 // on connections and health checks is divided into steps (step.go), because with `spread` every gateway must do it
-// (gateways.go).
+// (gateways.go). A server can belong to several groups, and then the operation has one part for each (parts.go).
 package ops
 
 import (
@@ -29,7 +29,7 @@ var (
 	// ErrUnknown means that the configuration has nothing with the given name.
 	ErrUnknown = errors.New("not configured")
 	// ErrAmbiguous means that a server's name must be qualified with its service.
-	ErrAmbiguous = errors.New("several services have a server with this name")
+	ErrAmbiguous = errors.New("the name is ambiguous")
 	// ErrTimeout means that an operation did not complete in time.
 	ErrTimeout = errors.New("timed out")
 	// ErrReplaced means that the gateway lost its lease before the voters had stored a command.
@@ -97,16 +97,19 @@ type Operation struct {
 	Action    servers.Action `json:"action"`
 	Name      string         `json:"name"` // of the service or the server; a server's name can be SERVICE/SERVER
 	Confirmed bool           `json:"confirmed,omitempty"`
-	Copied    bool           `json:"copied,omitempty"` // see servers.Operation, also for the next three
-	Source    string         `json:"-"`
-	FreezeIDs []string       `json:"-"`
-	Limit     time.Duration  `json:"-"`
+	Copied    bool           `json:"copied,omitempty"` // see servers.Operation, also for the next four
+	Source    string         `json:"source,omitempty"`
+	FreezeIDs []string       `json:"freeze_ids,omitempty"`
+	Limit     time.Duration  `json:"limit,omitempty"`
+	IsPreview bool           `json:"preview,omitempty"`
+	// Services limits the operation to the groups of these services. If it is empty, there is no limit.
+	Services []string `json:"services,omitempty"`
 	// ResetsBlockers makes a freeze reset the connections that are still busy at its timeout, instead of failing.
-	ResetsBlockers bool `json:"-"`
+	ResetsBlockers bool `json:"resets_blockers,omitempty"`
 	// Timeout limits how long the operation waits for connections to become idle, join, move or end. If it is 0, DefaultTimeout applies,
 	// and a drain does not wait for a service with one leg and no session, whose connections can never leave their server.
 	Timeout  time.Duration  `json:"timeout,omitempty"`
-	Progress func(Progress) `json:"-"` // is called by the goroutine that calls Runner.Run; may be nil
+	Progress func(Progress) `json:"-"` // is never called concurrently, or after Runner.Run has returned; may be nil
 	// Call returns the other gateways that serve the given services that spread. It is nil without a cluster.
 	Call func([]*catalog.Service) PeerGateways `json:"-"`
 }
@@ -122,6 +125,11 @@ func (o Operation) Names(s *catalog.Service) bool {
 		}
 	}
 	return false
+}
+
+// covers reports whether Services includes a group.
+func (o Operation) covers(g catalog.Group) bool {
+	return len(o.Services) == 0 || slices.ContainsFunc(g, func(s *catalog.Service) bool { return slices.Contains(o.Services, s.Name) })
 }
 
 // LongestDefaultTimeout is the highest result of DefaultTimeout.
@@ -149,45 +157,85 @@ type runningOperation struct {
 	outcome  Outcome
 	gateways PeerGateways // nil in a RemoteExecutor
 	tasks    []func()     // each ends a task of the joiner, see assign
+	// awaitOtherGroups waits until the operation has called it in all groups, or has ended there. It is nil in a RemoteExecutor.
+	awaitOtherGroups func()
 }
 
 // Run carries out an operation and waits until it has taken full effect. If a required confirmation is missing, Run changes nothing,
 // and the error describes the consequences. After an error, Outcome.Unfinished reports whether the command was applied anyway.
 func (r *Runner) Run(ctx context.Context, o Operation) (Outcome, error) {
-	e, err := r.newExecution(o)
+	targets, err := r.findTargets(o)
 	if err != nil {
 		return Outcome{}, err
 	}
-	if e.isStandby() {
-		return Outcome{}, fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, e.group.WhereActive())
+	var parts []Part
+	var pending sync.WaitGroup
+	for _, t := range targets {
+		pending.Add(1)
+		arrive := sync.OnceFunc(pending.Done)
+		parts = append(parts, func(o Operation) (Outcome, error) {
+			if !o.IsPreview {
+				defer arrive()
+			}
+			if len(targets) > 1 && !t.group.Catalog().NamesStateful(t.index, o.Name) { // the copy is about another group's data
+				o.Copied, o.Source, o.FreezeIDs = false, "", nil
+			}
+			e := r.newExecution(o, t)
+			e.awaitOtherGroups = func() {
+				arrive()
+				pending.Wait()
+			}
+			err := e.run(ctx)
+			return e.outcome, err
+		})
 	}
-	e.gateways = e.callGateways()
-	before := e.group.Catalog()
+	return RunParts(o, parts)
+}
+
+// run carries out the operation in one group.
+func (o *runningOperation) run(ctx context.Context) (err error) {
+	if o.isStandby() {
+		return fmt.Errorf("%s %s: this gateway is a standby: %s", o.Action, o.Name, o.group.WhereActive())
+	}
+	o.gateways = o.callGateways()
+	if o.IsPreview {
+		return o.preview(ctx)
+	}
+	before := o.group.Catalog()
 	switch o.Action {
 	case servers.FreezeService:
-		err = e.freeze(ctx)
+		err = o.freeze(ctx)
 	case servers.ThawService:
-		err = e.thaw(ctx)
+		err = o.thaw(ctx)
 	case servers.DrainServer:
-		err = e.drain(ctx)
+		err = o.drain(ctx)
 	case servers.MaintServer:
-		err = e.withdraw(ctx)
+		err = o.withdraw(ctx)
 	case servers.ReadyServer:
-		err = e.ready(ctx)
+		err = o.ready(ctx)
 	case servers.PromoteServer:
-		err = e.promote(ctx)
+		err = o.promote(ctx)
 	case servers.DiscardServer:
-		err = e.discard(ctx)
+		err = o.discard(ctx)
 	}
-	if err == nil && e.group.Catalog().IsStateful() {
-		err = e.awaitStored(ctx)
+	if err == nil && o.group.Catalog().IsStateful() {
+		err = o.awaitStored(ctx)
 	}
-	if err == nil && !isAboutService(o.Action) && hasMoved(before[0], e.target) {
-		err = e.unfinished(fmt.Errorf("the host name of server %s now resolves to a different address; repeat the command", o.Name))
-		e.outcome.Summary = "" // the summary would mix up both addresses
+	if err == nil && !isAboutService(o.Action) && hasMoved(before[0], o.target) {
+		err = o.unfinished(fmt.Errorf("the host name of server %s now resolves to a different address; repeat the command", o.Name))
+		o.outcome.Summary = "" // the summary would mix up both addresses
 	}
-	err = e.withGap(err)
-	return e.outcome, err
+	return o.withGap(err)
+}
+
+// preview returns the error with which the group would refuse the operation. A server that has received a copy may still be
+// starting, so that case cannot be judged in advance.
+func (o *runningOperation) preview(ctx context.Context) error {
+	if o.Copied {
+		return nil
+	}
+	_, err := o.enforce(ctx)
+	return err
 }
 
 // hasMoved reports whether the server at the given index has a different address from the one in an earlier description of its service.
@@ -212,48 +260,10 @@ func (o *runningOperation) awaitStored(ctx context.Context) error {
 	return nil
 }
 
-func (r *Runner) newExecution(o Operation) (*runningOperation, error) {
-	find := r.findServer
-	if isAboutService(o.Action) {
-		find = r.findService
-	}
-	group, target, err := find(o.Name)
-	if err != nil {
-		return nil, err
-	}
-	e := &runningOperation{Operation: o, Runner: r, group: group, target: target}
+func (r *Runner) newExecution(o Operation, t target) *runningOperation {
+	e := &runningOperation{Operation: o, Runner: r, group: t.group, target: t.index}
 	e.restartTimeout()
-	return e, nil
-}
-
-// findService returns the group of a service, and the service's index in it.
-func (r *Runner) findService(name string) (Group, int, error) {
-	for _, g := range r.groups {
-		if i := slices.IndexFunc(g.Catalog(), func(s *catalog.Service) bool { return s.Name == name }); i >= 0 {
-			return g, i, nil
-		}
-	}
-	return nil, 0, fmt.Errorf("service %q: %w", name, ErrUnknown)
-}
-
-// findServer returns the group of a server, and the server's index in it.
-func (r *Runner) findServer(name string) (found Group, server int, err error) {
-	for _, g := range r.groups {
-		for i := range g.Catalog()[0].Servers {
-			if len(g.Catalog().Concerned(i, name)) == 0 {
-				continue
-			}
-			if found != nil {
-				return nil, 0, fmt.Errorf("server %q: %w; use SERVICE/%[1]s", name, ErrAmbiguous)
-			}
-			found = g
-			server = i
-		}
-	}
-	if found == nil {
-		return nil, 0, fmt.Errorf("server %q: %w", name, ErrUnknown)
-	}
-	return found, server, nil
+	return e
 }
 
 // now returns the current state of one of the group's services.
@@ -275,7 +285,7 @@ func (o *runningOperation) inventory(services ...*catalog.Service) *inventory.In
 func (o *runningOperation) command() servers.Operation {
 	return servers.Operation{
 		Action: o.Action, Target: o.target, Name: o.Name, Confirmed: o.Confirmed,
-		Copied: o.Copied, Source: o.Source, FreezeIDs: o.FreezeIDs, Limit: o.Limit,
+		Copied: o.Copied, Source: o.Source, FreezeIDs: o.FreezeIDs, Limit: o.Limit, IsPreview: o.IsPreview,
 	}
 }
 
@@ -300,7 +310,7 @@ func (o *runningOperation) enforce(ctx context.Context) (GroupResult, error) {
 	switch {
 	case errors.Is(err, servers.ErrUnconfirmed):
 		return result, fmt.Errorf("%w. %s Use --yes to confirm", err, strings.Join(cost, " "))
-	case err != nil:
+	case err != nil || o.IsPreview:
 		return result, err
 	}
 	if gap != nil && len(cost) > 0 {

@@ -180,6 +180,8 @@ func awaitsAnswer(c conn.Conn, ids []uint16) bool {
 	return slices.ContainsFunc(c.Legs, func(l conn.Leg) bool { return l.IsSuspect && l.IsOpen() && slices.Contains(ids, l.Server) })
 }
 
+var errNeededElsewhere = errors.New("a connection of another service needs the server, or one has just begun to need it")
+
 // drain stops sending new connections to the server and waits until no connection needs it.
 func (o *runningOperation) drain(ctx context.Context) error {
 	if err := o.withdraw(ctx); err != nil {
@@ -196,6 +198,7 @@ func (o *runningOperation) drain(ctx context.Context) error {
 	if waitErr != nil && !errors.Is(waitErr, ErrTimeout) {
 		return o.unfinished(waitErr)
 	}
+	o.awaitOtherGroups() // the conclusion covers their connections too
 	rest, err := o.remainder(ctx, selectNeedsProgram)
 	switch {
 	case err != nil:
@@ -205,7 +208,7 @@ func (o *runningOperation) drain(ctx context.Context) error {
 	case rest.Count() == 0:
 		return o.concludeDrain(ctx)
 	case waitErr == nil && len(awaited) == len(all):
-		waitErr = errors.New("a connection of another service needs the server, or one has just begun to need it")
+		waitErr = errNeededElsewhere
 	}
 	o.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
 		"To wait for them, repeat the command with --timeout.", o.Name)

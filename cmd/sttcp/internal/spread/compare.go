@@ -8,7 +8,6 @@ import (
 	"slices"
 
 	"sttcp/cmd/admin"
-	"sttcp/configs"
 	"sttcp/proxy/streams/compare"
 )
 
@@ -45,7 +44,7 @@ func (b *Backend) Compare(ctx context.Context, service string) (admin.ResponseCo
 
 // differences returns this gateway's samples of a service, if the caller may see them.
 func (r *responder) differences(ctx context.Context, service string) ([]compare.DifferenceSample, error) {
-	if r.b.node(r.caller).Role != string(configs.RoleGateway) {
+	if !r.isFromGateway() {
 		return nil, errNoGateway
 	}
 	r.b.log.Info("differences requested", "service", service, "node", r.caller)

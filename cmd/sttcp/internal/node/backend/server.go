@@ -22,8 +22,8 @@ type Server struct {
 	metrics *metrics.Server // nil if the node runs without metrics
 }
 
-// Serve opens the admin interface, the metrics and the status page. member is nil without a cluster. If a virtual IP has spread,
-// commands see all gateways, and this gateway answers the other nodes until running ends.
+// Serve opens the admin interface, the metrics and the status page. member is nil without a cluster. In a cluster, commands
+// reach the other gateways, and this gateway answers the other nodes until running ends.
 func Serve(running context.Context, own *Backend, member *cluster.LocalNode, history *events.Buffer, log *slog.Logger) (s *Server, err error) {
 	cfg := own.Config
 	o := admin.Options{Log: log, Events: history, Virtual: cfg.VirtualAddresses(), ConfigFile: own.ConfigFile}
@@ -38,13 +38,15 @@ func Serve(running context.Context, own *Backend, member *cluster.LocalNode, his
 		o.PlanTrace = own.PlanTrace
 	}
 	var all admin.Backend = own
-	if spread.IsUsed(cfg) {
+	if member != nil {
 		gateways := spread.New(running, cfg, own, member, log)
 		if own.Proxy != nil {
 			member.AcceptCalls(gateways.Accept)
 		}
-		all = gateways
-		o.Table = gateways
+		all = gateways.Forwarder()
+		if spread.IsUsed(cfg) {
+			all, o.Table = gateways, gateways
+		}
 	}
 	s = &Server{}
 	if s.admin, err = admin.Serve(all, o); err != nil {

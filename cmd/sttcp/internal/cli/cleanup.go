@@ -33,6 +33,7 @@ lists the stale servers.`,
 			return usagef(cmd, "--run-dir and --bpf-dir must be absolute paths")
 		}
 		removed, err := node.CleanUp(dirs, slog.New(slog.NewTextHandler(a.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
+		a.result = map[string][]string{"removed": append([]string{}, removed...)}
 		for _, what := range removed {
 			fmt.Fprintln(a.out, "removed", what)
 		}

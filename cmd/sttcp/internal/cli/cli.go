@@ -32,6 +32,7 @@ type app struct {
 	redraw       time.Duration // interval of --watch
 	checkTimeout time.Duration // limit of `status --check`
 	flush        func()        // writes the log lines that are still buffered
+	result       any           // what the command has done, for --json; a struct or a map
 }
 
 // Run executes a command and returns the exit status. args do not include the program's name. `run`
@@ -92,9 +93,10 @@ func (a *app) status(err error) int {
 
 func (a *app) root() *cobra.Command {
 	root := group("sttcp", "ST-TCP gateway: TCP connections that survive the failure of their server", a.versionCmd())
-	addSection(root, "Set up and run a node:", a.tryCmd(), a.checkCmd(), a.doctorCmd(), a.runCmd(), a.reloadCmd(), a.cleanupCmd(), a.sshdConfigCmd())
+	addSection(root, "Set up and run a node:",
+		a.tryCmd(), a.withJSON(a.checkCmd()), a.doctorCmd(), a.runCmd(), a.withJSON(a.reloadCmd()), a.withJSON(a.cleanupCmd()), a.sshdConfigCmd())
 	addSection(root, "See what is happening:", a.statusCmd(), a.serversCmd(), a.connectionsCmd(), a.eventsCmd(), a.compareCmd(), a.traceCmd())
-	addSection(root, "Maintain servers and gateways:", a.serverCmd(), a.serviceCmd(), a.resyncCmd(), a.switchoverCmd())
+	addSection(root, "Maintain servers and gateways:", a.serverCmd(), a.serviceCmd(), a.withJSON(a.resyncCmd()), a.withJSON(a.switchoverCmd()))
 	addExamples(root)
 	wrapFlags(root)
 	root.Version = versionLine()

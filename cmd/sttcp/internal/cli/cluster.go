@@ -39,6 +39,7 @@ func (a *app) reportCluster(ctx context.Context, c *admin.Client, was admin.Stat
 		if slices.ContainsFunc(named, isRecovering) && time.Now().Before(deadline) {
 			continue
 		}
+		a.result = map[string]any{"virtual_ips": named}
 		for _, v := range named {
 			printGateways(a.out, v, now.Nodes)
 		}

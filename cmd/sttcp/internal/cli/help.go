@@ -4,6 +4,7 @@ import (
 	"strings"
 
 	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
 )
 
 // examples holds the examples for each command's help and manual page. TestHelp checks that they parse.
@@ -62,5 +63,23 @@ func addSection(root *cobra.Command, title string, commands ...*cobra.Command) {
 
 // wrapFlags makes the help of all commands wrap the descriptions of flags at 80 columns.
 func wrapFlags(root *cobra.Command) {
-	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages ", ".FlagUsagesWrapped 80 "))
+	cobra.AddTemplateFunc("flagUsages", func(flags *pflag.FlagSet) string { return FlagUsages(flags, 80) })
+	root.SetUsageTemplate(strings.ReplaceAll(root.UsageTemplate(), ".FlagUsages ", " | flagUsages "))
 }
+
+// FlagUsages describes flags in lines of at most the given width, or of any length if that is 0. It shows a switch by its name alone,
+// where pflag would add "[=true|false]".
+func FlagUsages(flags *pflag.FlagSet, width int) string {
+	shown := pflag.NewFlagSet("", pflag.ContinueOnError)
+	flags.VisitAll(func(flag *pflag.Flag) {
+		plain := *flag
+		if flag.Value.Type() == "bool" {
+			plain.Value = plainSwitch{flag.Value}
+		}
+		shown.AddFlag(&plain)
+	})
+	return shown.FlagUsagesWrapped(width)
+}
+
+// plainSwitch hides the optional method by which pflag recognizes a switch.
+type plainSwitch struct{ pflag.Value }

@@ -31,6 +31,9 @@ func checkHelp(t *testing.T, cmd *cobra.Command) {
 		}
 	}
 	checkWidth(t, cmd.Short+"\n"+cmd.Long+"\n"+cmd.UsageString())
+	if usage := cmd.UsageString(); strings.Contains(usage, "[=") || strings.Contains(usage, "(default false)") {
+		t.Errorf("a switch shows a value:\n%s", usage)
+	}
 	for _, sub := range cmd.Commands() {
 		checkHelp(t, sub)
 	}

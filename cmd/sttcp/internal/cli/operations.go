@@ -68,10 +68,12 @@ const (
 	aboutNames = `
 
 NAME is a server's name, which selects it in all services that use this name, or
-SERVICE/SERVER. If NAME selects a server of a stateful service, the command also
-acts on that machine in all services with the same list of server addresses,
-whatever its name is there. In a cluster, these services must also have the same
-virtual IP.`
+SERVICE/SERVER. If one of the services refuses the command, nothing changes. A
+name that stands for different hosts is refused.
+
+If NAME selects a server of a stateful service, the command also acts on that
+machine in all services with the same virtual IP and the same list of server
+addresses, whatever its name is there.`
 	aboutDrain = `
 
 The command waits until no connection needs the server, and lists the
@@ -109,6 +111,8 @@ If the service has one leg and a "session", its connections first move to a
 server that passes the health check, such as a newly promoted replica.`
 	aboutExit = `
 
+In a cluster, a standby passes the command to the active gateway.
+
 The exit status is 0 if the command is done, 1 if it was refused or failed,
 and 3 if it took effect but timed out while waiting.`
 )
@@ -144,7 +148,7 @@ func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command
 		flags.StringArrayVar(&operation.FreezeIDs, "freeze", nil, "end only the freeze with this `ID`")
 	}
 	timeout := cmd.Flags().Duration("timeout", 0, fmt.Sprintf("wait at most this `DURATION` (default %v)", ops.DefaultTimeout(op)))
-	return onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
+	return a.withJSON(onNode(cmd, func(ctx context.Context, c *admin.Client, args []string) error {
 		if cmd.Flags().Changed("timeout") && *timeout < time.Millisecond {
 			return usagef(cmd, "--timeout must be at least 1ms")
 		}
@@ -163,6 +167,7 @@ func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command
 		operation.TimeoutMS = timeout.Milliseconds()
 		operation.ForMS = limit.Milliseconds()
 		done, err := c.Operate(ctx, operation, func(p ops.Progress) { printProgress(a.out, p) })
+		a.result = done
 		printResult(a.out, done)
 		switch {
 		case err != nil && done.Unfinished:
@@ -176,7 +181,7 @@ func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command
 			fmt.Fprintf(a.out, "service %s continues\n", args[0])
 		}
 		return nil
-	})
+	}))
 }
 
 func printProgress(w io.Writer, p ops.Progress) {
@@ -213,8 +218,8 @@ func printResult(w io.Writer, done admin.OperationResult) {
 func (a *app) switchoverCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "switchover VIP [--to NODE]", Short: "Move a virtual IP and its connections to another gateway",
-		Long: `Hand a virtual IP that this node serves over to another gateway, with its
-connections.
+		Long: `Hand a virtual IP over to another gateway, with its connections. On a standby,
+the command needs --to.
 
 With spread, VIP is one shard as shown by sttcp status, and you can run the
 command on any node. With --rebalance, each shard of the virtual IP moves to its
@@ -256,6 +261,7 @@ CLIENT:PORT, or all that match the flags. More than one match requires --yes.`,
 		}
 		n, err := c.Kill(ctx, o)
 		if err == nil {
+			a.result = map[string]int{"reset": n}
 			fmt.Fprintf(a.out, "%d reset\n", n)
 		}
 		return err
@@ -281,6 +287,7 @@ the failover and for a new backup.`,
 		f.Client = args[0]
 		done, err := c.FailOver(ctx, f)
 		if err == nil {
+			a.result = done
 			printFailover(a.out, done)
 		}
 		return err

@@ -44,7 +44,7 @@ func (a *app) connectionsCmd() *cobra.Command {
 		return nil
 	}
 	filterFlags(cmd, &f)
-	cmd.AddCommand(a.killCmd(), a.failoverCmd())
+	cmd.AddCommand(a.withJSON(a.killCmd()), a.withJSON(a.failoverCmd()))
 	return cmd
 }
 

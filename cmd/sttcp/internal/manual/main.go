@@ -103,7 +103,7 @@ func takeOptions(flags *pflag.FlagSet) string {
 		}
 		alone := pflag.NewFlagSet("", pflag.ContinueOnError)
 		alone.AddFlag(flag)
-		term, text, _ := strings.Cut(strings.TrimSpace(alone.FlagUsages()), "  ")
+		term, text, _ := strings.Cut(strings.TrimSpace(cli.FlagUsages(alone, 0)), "  ")
 		section += definition(term, strings.TrimSpace(text))
 		flag.Hidden = true
 	})

@@ -1,0 +1,46 @@
+package cli
+
+import (
+	"encoding/json"
+	"errors"
+	"io"
+
+	"github.com/spf13/cobra"
+)
+
+// withJSON adds --json to a command that changes or checks something. Instead of its text, the command then prints one object,
+// also after a failure. The object has the keys "ok" and "error", and those of app.result.
+func (a *app) withJSON(cmd *cobra.Command) *cobra.Command {
+	asJSON := cmd.Flags().Bool("json", false, "print the result as JSON, also after a failure")
+	run := cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if !*asJSON {
+			return run(cmd, args)
+		}
+		out := a.out
+		a.out = io.Discard
+		failure := run(cmd, args)
+		a.out = out
+		return errors.Join(failure, printResultAsJSON(out, a.result, failure))
+	}
+	return cmd
+}
+
+func printResultAsJSON(w io.Writer, result any, failure error) error {
+	object := map[string]any{"ok": failure == nil}
+	if failure != nil {
+		object["error"] = failure.Error()
+	}
+	if result != nil {
+		encoded, err := json.Marshal(result)
+		if err == nil {
+			err = json.Unmarshal(encoded, &object)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	encoder := json.NewEncoder(w)
+	encoder.SetIndent("", "  ")
+	return encoder.Encode(object)
+}

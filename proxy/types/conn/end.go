@@ -38,6 +38,16 @@ var endNames = map[EndReason]string{
 // String returns the reason's name, such as "client_closed".
 func (e EndReason) String() string { return endNames[e] }
 
+// EndNames returns the names of the reasons for which a connection can end, with or without a worker.
+func EndNames(hasWorker bool) (names []string) {
+	for reason, name := range endNames {
+		if hasWorker || reason < EndClosed {
+			names = append(names, name)
+		}
+	}
+	return names
+}
+
 // EndNamed returns the reason with the given name. An unknown name yields EndInternalError.
 func EndNamed(name string) EndReason { return named(endNames, name, EndInternalError) }
 

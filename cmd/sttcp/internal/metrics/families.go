@@ -7,6 +7,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
+	"sttcp/proxy/types/conn"
 	"sttcp/takeover/notify"
 )
 
@@ -378,8 +379,14 @@ func activeServices(st *admin.Status, add addSampleFunc) {
 	}
 }
 
+// ended also exports the reasons that have not occurred, because Prometheus sees no increase in a counter's first sample.
 func ended(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Services {
+		for _, reason := range conn.EndNames(s.Termination != "") {
+			if _, hasOccurred := s.Ended[reason]; !hasOccurred {
+				add(0, s.Name, reason)
+			}
+		}
 		for reason, n := range s.Ended {
 			add(float64(n), s.Name, reason)
 		}

@@ -34,7 +34,7 @@ func TestServersDieInTurn(t *testing.T) {
 	w.Must(w.Lab.Host("s1").KillAll())
 	awaitLine(firstDeath)
 	w.WaitStates("s1 down, s2 up")
-	w.WantOutput(w.Command("status --check", false), "STTCP WARNING", "s1 is down")
+	w.WantOutput(w.Command("status --check", false), "STTCP WARNING: s1 is down; clients are being served")
 
 	w.Operate("reload")
 	w.Must(w.Lab.Host("s2").KillAll())

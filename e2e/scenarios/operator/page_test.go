@@ -60,7 +60,9 @@ func TestStatusPage(t *testing.T) {
 	afterKill := func(at string) string { return v.run(fmt.Sprint(at, " - ", killed.UnixMilli())) + " ms" }
 	t.Logf("after the kill, the gateway logged the failover in %s, and the page showed it in %s", afterKill(loggedAt), afterKill("shownAt"))
 	v.awaitAllProtection("web", "Does not survive", primary+" is down", "repair "+primary)
-	v.await("#summary", "Clients are being served", "server fails, the services would not survive")
+	v.await("#summary", primary+" is down; all 3 services are being served", "may not survive the loss of a server")
+	v.await("#states li:first-child", primary+" down")
+	v.checkFirstScreen("#states")
 	v.takePictures("failed")
 	v.checkFits(phone)
 
@@ -238,6 +240,16 @@ func (v *viewer) checkFits(width int) {
 	const tooWide = `[...document.querySelectorAll("html, .card")].filter(e => e.scrollWidth > e.clientWidth).map(e => e.innerText).join()`
 	if found := v.run(tooWide); found != "" {
 		v.Errorf("too wide for %d pixels: %s", width, found)
+	}
+}
+
+// checkFirstScreen checks that a phone shows an element without scrolling.
+func (v *viewer) checkFirstScreen(selector string) {
+	v.Helper()
+	v.resize(phone)
+	defer v.resize(laptop)
+	if v.run(fmt.Sprintf("document.querySelector(%q).getBoundingClientRect().bottom + scrollY < 600", selector)) != "true" {
+		v.Errorf("%s is not on the first screen", selector)
 	}
 }
 

@@ -17,7 +17,7 @@ import (
 	"sttcp/proxy/servers"
 )
 
-const aboutStatus = `Show whether clients are being served, and which failures they would survive.
+const aboutStatus = `Show what is wrong, whether clients are served, and what they would survive.
 Each service has a row, and a note explains each problem. CONNS counts the open
 connections, and PROTECTED those that would survive the loss of a server now.
 The last two columns say whether the service would survive the loss of a server,

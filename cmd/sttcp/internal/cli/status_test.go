@@ -34,7 +34,7 @@ func statusText(st admin.Status, width int) string {
 func TestSevenServicesIn80Columns(t *testing.T) {
 	text := statusText(sevenServices(), 80)
 	checkWidth(t, text)
-	if !strings.HasPrefix(text, "Clients are being served.") || strings.Count(text, "\n") > 24 {
+	if !strings.HasPrefix(text, "s2 is down; all 7 services are being served.") || strings.Count(text, "\n") > 24 {
 		t.Errorf("want the verdict first, and at most 24 lines:\n%s", text)
 	}
 	for phrase, want := range map[string]int{"1/2 up": 7, "s2 (down)": 1, "note:": 1, "services shop, mirror, api,": 1} {
@@ -50,7 +50,7 @@ func TestProblemsComeBeforePermanentNotes(t *testing.T) {
 	st.Protection[2].Gateway = status.Protection{Survives: status.SurvivalUnknown, Reason: "g2 has no link", Help: "ask g2"}
 	text := statusText(st, 0)
 	for _, want := range []string{
-		"Some clients are not being served. The notes below explain why.\n",
+		"s2 is down; some clients are not being served. The notes below explain why.\n",
 		"\n\nnote: service shop is frozen\nnote: service api may not survive the loss of the gateway: g2 has no link. To fix it: ask g2\n",
 	} {
 		if !strings.Contains(text, want) {

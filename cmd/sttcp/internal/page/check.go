@@ -41,8 +41,8 @@ func NewCheck(st admin.Status) Check {
 		return Check{CheckCritical, headline}
 	case summary.Severity == neutral || isIncomplete:
 		return Check{CheckUnknown, headline}
-	case summary.Severity == warning:
-		return Check{CheckWarning, gapInProtection(st)}
+	case gapInProtection(st) != "":
+		return Check{CheckWarning, headline}
 	}
 	return Check{CheckOK, headline}
 }

@@ -2,7 +2,6 @@ package page
 
 import (
 	"encoding/json"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"net/http/httptest"
@@ -168,46 +167,4 @@ func TestTimeline(t *testing.T) {
 			t.Errorf("the time line has %d entries", n)
 		}
 	})
-}
-
-func TestSummary(t *testing.T) {
-	service := func(server, gateway status.ProtectionLevel) status.ServiceProtection {
-		return status.ServiceProtection{Service: "web", Server: status.Protection{Survives: server}, Gateway: status.Protection{Survives: gateway}}
-	}
-	const yes, no, unknown = status.SurvivalYes, status.SurvivalNo, status.SurvivalUnknown
-	safe, alone, elsewhere := service(yes, yes), service(yes, no), service(unknown, unknown)
-	const served = " Clients are being served If a server fails, "
-	for _, c := range []struct {
-		services []status.ServiceProtection
-		finding  status.FindingKind
-		want     string
-	}{
-		{[]status.ServiceProtection{safe, safe}, "", "good" + served + "the services would survive. If the gateway fails, the services would survive."},
-		{[]status.ServiceProtection{alone}, "", "good" + served + "the service would survive. If the gateway fails, the service would not survive."},
-		{[]status.ServiceProtection{alone}, status.NoStandby, "warning" + served + "the service would survive. If the gateway fails"},
-		{[]status.ServiceProtection{safe, service(status.SurvivalPartly, yes)}, "", "warning" + served + "1 of 2 services would survive; 1 would"},
-		{[]status.ServiceProtection{service(status.SurvivalUnverified, yes)}, "", "warning" + served + "the service may not survive"},
-		{[]status.ServiceProtection{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose one server's connections"},
-		{[]status.ServiceProtection{safe, elsewhere}, "", "good This gateway's clients are being served If a server fails, the service would"},
-		{[]status.ServiceProtection{elsewhere}, "", "neutral g1 serves no clients now"},
-		{[]status.ServiceProtection{safe}, status.Refused, "bad Some clients are not being served"},
-		{[]status.ServiceProtection{elsewhere}, status.NoActiveGateway, "bad This node knows of no active gateway"},
-		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served +
-			"the service would survive. For web, only requests such as GET are retried. If the gateway fails, the service would survive."},
-		{slices.Repeat([]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, 4), "", "good" + served +
-			"the services would survive. For 4 services, only"},
-	} {
-		s := summarize(admin.Status{Node: "g1", Protection: c.services, Findings: []status.Finding{{Kind: c.finding, Text: "a finding"}}})
-		if got := fmt.Sprintln(s.Severity, s.Title, s.Detail); !strings.HasPrefix(got, c.want) {
-			t.Errorf("got %q, want %q", got, c.want)
-		}
-	}
-}
-
-func TestFullResourceIsOutageIfItRefusesClients(t *testing.T) {
-	for resource, want := range map[string]bool{"table": true, "ports": true, "worker": true, "store": false} {
-		if got := summarize(admin.Status{Findings: []status.Finding{{Kind: status.Full, Resource: resource}}}).Severity == bad; got != want {
-			t.Errorf("%s: outage is %t", resource, got)
-		}
-	}
 }

@@ -166,14 +166,26 @@ function showGateways({ gateways = [], shares = [], node }) {
 
 const serverTones = { up: "good", down: "bad", stale: "bad", diverged: "warning" };
 
+const address = (s) => s.host_name ?? s.address;
+const serverKey = (s) => `${s.name} ${address(s)}`;
+
+// showStates shows each server below the headline, those with a problem first, in at most a few lines.
+function showStates({ servers = [] }) {
+  const most = 12;
+  const rank = (s) => ["bad", "warning", undefined, "good"].indexOf(serverTones[s.state]);
+  const worst = groups([...servers].sort((a, b) => rank(a) - rank(b)), serverKey).map(([s]) => s);
+  const item = (s) => h("li", { "data-key": serverKey(s) },
+    statement(serverTones[s.state] ?? "neutral", [h("b", {}, s.name), " ", s.state]));
+  const more = worst.length > most && h("li", {}, h("a", { href: "#servers" }, `${count(worst.length - most)} more`));
+  show("#states", worst.slice(0, most).map(item), more);
+}
+
 // showServers shows a row for each server, with the sums of its services. Each state lists the services that see it.
 function showServers({ servers = [], started }) {
-  const address = (s) => s.host_name ?? s.address;
   const state = (same) => statement(serverTones[same[0].state] ?? "neutral",
     [same[0].state, h("small", {}, ` for ${same.map((s) => s.service).join(", ")}`)], remark(same[0].reason));
-  const keyOf = (s) => `${s.name} ${address(s)}`;
   show("#counted", `saved and failed since ${clock(started)}`);
-  show("#servers > div", !servers.length ? nothing("This node checks no servers.") : table(groups(servers, keyOf), ([s]) => keyOf(s), [
+  show("#servers > div", !servers.length ? nothing("This node checks no servers.") : table(groups(servers, serverKey), ([s]) => serverKey(s), [
     ["Server", "", ([s]) => [h("b", {}, s.name), " ", h("span", { class: "address" }, address(s))]],
     ["State", "state", (all) => groups(all, (s) => `${s.state} ${s.reason}`).map(state)],
     ["Connections", "number", (all) => count(sum(all, "legs"))],
@@ -286,6 +298,7 @@ function showAll(status, hasContact) {
   show("#node", status.node);
   show("#version", `${status.role} ${status.node} · ${status.version} · daemon started ${clock(status.started)}`);
   showSummary(status.summary);
+  showStates(status);
   showServices(status);
   showFindings(status);
   showGateways(status);

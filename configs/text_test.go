@@ -166,7 +166,7 @@ func TestFilesOfTheWrongKindOrSize(t *testing.T) {
 	if _, err := loadWithFlags(t, "/dev/zero"); !errors.Is(err, errTooLarge) {
 		t.Errorf("an endless configuration: %v", err)
 	}
-	go os.WriteFile(pipe, []byte(manyServices(1)), 0o600) //nolint:errcheck // the load would fail
+	go os.WriteFile(pipe, []byte(manyServices(1)), 0o600) // the load fails if this does
 	if _, err := loadWithFlags(t, pipe); err != nil {
 		t.Errorf("a configuration from a pipe: %v", err)
 	}

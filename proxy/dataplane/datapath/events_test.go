@@ -19,6 +19,7 @@ import (
 
 // Polling would hide a lost wake-up from all other tests, so this one waits without it.
 func TestWakeUpEndsWait(t *testing.T) {
+	labtest.NeedRoot(t)
 	m, err := ebpf.NewMap(&ebpf.MapSpec{Type: ebpf.RingBuf, MaxEntries: 64 << 10})
 	if err != nil {
 		t.Fatal(err)

@@ -99,6 +99,7 @@ func (a *app) root() *cobra.Command {
 	addSection(root, "Maintain servers and gateways:", a.serverCmd(), a.serviceCmd(), a.withJSON(a.resyncCmd()), a.withJSON(a.switchoverCmd()))
 	addExamples(root)
 	wrapFlags(root)
+	addCompletions(root)
 	root.Version = versionLine()
 	root.SetVersionTemplate("{{.Version}}\n")
 	root.SilenceErrors = true

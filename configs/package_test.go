@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -21,8 +22,10 @@ func TestInstalledFiles(t *testing.T) {
 		t.Fatalf("install.sh: %v\n%s", err, out)
 	}
 	for path, want := range map[string]os.FileMode{
-		"etc/sttcp":     os.ModeDir | 0o700,
-		"opt/bin/sttcp": 0o755,
+		"etc/sttcp":                                                            os.ModeDir | 0o700,
+		"etc/sttcp/sttcp.d":                                                    os.ModeDir | 0o700,
+		"opt/bin/sttcp":                                                        0o755,
+		"opt/share/sttcp/sttcp.schema.json":                                    0o644,
 		"opt/share/bash-completion/completions/sttcp":                          0o644,
 		"opt/share/doc/sttcp/CHANGELOG.md":                                     0o644,
 		"opt/share/doc/sttcp/CONFIGURATION.md":                                 0o644,
@@ -55,6 +58,30 @@ func TestInstalledFiles(t *testing.T) {
 		if !strings.Contains(drain, want) {
 			t.Errorf("the page of server drain lacks %q:\n%s", want, drain)
 		}
+	}
+}
+
+// TestInstallWithoutRoot installs below a PREFIX as an ordinary user. A script replaces Go, whose cache that user may not have.
+func TestInstallWithoutRoot(t *testing.T) {
+	const script = `set -e; home=$(mktemp -d); trap 'rm -r "$home"' EXIT
+		echo '[ "$1" = list ] || install -D /dev/null "$3/man/man8/sttcp.8"' >"$home/go"; chmod +x "$home/go"
+		GO=$home/go configs/package/install.sh /bin/true '' "$home/.local"; "$home/.local/bin/sttcp"`
+	install := exec.Command("sh", "-c", script)
+	install.Dir = ".."
+	install.Env = []string{"PATH=/usr/bin:/bin"}
+	if os.Geteuid() == 0 {
+		install.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}}
+	}
+	if out, err := install.CombinedOutput(); err != nil {
+		t.Errorf("install.sh: %v\n%s", err, out)
+	}
+}
+
+// TestInstallRefusesRelativePrefix checks the case of a shell that does not expand the tilde in PREFIX=~/.local.
+func TestInstallRefusesRelativePrefix(t *testing.T) {
+	out, err := exec.Command("package/install.sh", "/bin/true", t.TempDir()+"/", "~/.local").CombinedOutput()
+	if err == nil || !bytes.Contains(out, []byte("PREFIX must be an absolute path")) {
+		t.Errorf("install.sh: %v\n%s", err, out)
 	}
 }
 

@@ -46,21 +46,7 @@ func (e entry) IsCommon() bool { return e.rank() < len(commonKeys) }
 // TestPage checks that each key has a meaning and a valid example in explained.yaml, and that docs/CONFIGURATION.md is up to date.
 // With STTCP_UPDATE=1 it writes the page.
 func TestPage(t *testing.T) {
-	levels := []level{
-		{Name: "the top level"}, {Name: "a virtual IP", prefix: "virtual_ips[]."}, {Name: "a service", prefix: "virtual_ips[].services[]."},
-	}
-	explained := readExplained(t)
-	EachKey(func(key string, f reflect.StructField) {
-		depth := len(levels) - 1
-		for !strings.HasPrefix(key, levels[depth].prefix) {
-			depth--
-		}
-		t.Run(key, func(t *testing.T) {
-			e := newEntry(t, strings.TrimPrefix(key, levels[depth].prefix), f, explained[key].above)
-			checkExample(t, e.Example, depth)
-			levels[depth].Entries = append(levels[depth].Entries, e)
-		})
-	})
+	levels := readLevels(t)
 	slices.Reverse(levels) // most keys that users write are those of a service
 	isTaken := map[string]bool{}
 	for _, l := range levels {
@@ -75,6 +61,26 @@ func TestPage(t *testing.T) {
 	var page strings.Builder
 	labtest.Must(t, template.Must(template.ParseFiles("testdata/page.tmpl")).Execute(&page, levels))
 	golden.File(t, pagePath, page.String())
+}
+
+// readLevels returns the entries of all keys, from the top level down, and checks their examples.
+func readLevels(t *testing.T) []level {
+	levels := []level{
+		{Name: "the top level"}, {Name: "a virtual IP", prefix: "virtual_ips[]."}, {Name: "a service", prefix: "virtual_ips[].services[]."},
+	}
+	explained := readExplained(t)
+	EachKey(func(key string, f reflect.StructField) {
+		depth := len(levels) - 1
+		for !strings.HasPrefix(key, levels[depth].prefix) {
+			depth--
+		}
+		t.Run(key, func(t *testing.T) {
+			e := newEntry(t, strings.TrimPrefix(key, levels[depth].prefix), f, explained[key].above)
+			parse(t, fileWithExample(t, e.Example, depth))
+			levels[depth].Entries = append(levels[depth].Entries, e)
+		})
+	})
+	return levels
 }
 
 // newEntry combines a key's tags with its comment, which has the meaning, an optional "Default:", and an "Example:".
@@ -98,8 +104,8 @@ func newEntry(t *testing.T, key string, f reflect.StructField, comment string) e
 	return e
 }
 
-// checkExample puts an example into a small file at the level with this depth, and parses the file.
-func checkExample(t *testing.T, example string, depth int) {
+// fileWithExample returns a small file that has an example at the level with this depth.
+func fileWithExample(t *testing.T, example string, depth int) string {
 	var file, keys map[string]any
 	labtest.Must(t, yaml.Unmarshal([]byte(base+clust), &file))
 	labtest.Must(t, yaml.Unmarshal([]byte(example), &keys))
@@ -113,7 +119,7 @@ func checkExample(t *testing.T, example string, depth int) {
 	}
 	text, err := yaml.Marshal(file)
 	labtest.Must(t, err)
-	parse(t, string(text))
+	return string(text)
 }
 
 func formatExample(t *testing.T, example *yaml.Node) string {

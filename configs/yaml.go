@@ -4,7 +4,9 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"maps"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -14,6 +16,32 @@ import (
 
 // foreignSection matches the first line of a section in haproxy.cfg or keepalived.conf.
 var foreignSection = regexp.MustCompile(`(?m)^(global|defaults|frontend|backend|listen|global_defs|vrrp_instance|virtual_server)\s`)
+
+// extensionPrefix begins the top-level keys that the gateway ignores, so that they can hold anchors.
+const extensionPrefix = "x-"
+
+// parseFile is parseYAML for a file of the configuration. It removes the keys with extensionPrefix.
+func (e *errorCollector) parseFile(data []byte, mayBeEmpty bool) *yamlValue {
+	if mayBeEmpty && isEmpty(data) {
+		return &yamlValue{kind: yaml.MappingNode}
+	}
+	root := e.parseYAML(data)
+	if root != nil {
+		maps.DeleteFunc(root.keys, func(key string, _ *yamlValue) bool { return strings.HasPrefix(key, extensionPrefix) })
+	}
+	return root
+}
+
+// isEmpty reports whether a file has at most comments and the markers of a document.
+func isEmpty(data []byte) bool {
+	text, err := DecodeText(data)
+	if err != nil {
+		return false
+	}
+	documents, err := parseDocuments(bytes.NewReader(text))
+	hasValue := func(document *yaml.Node) bool { return document.Content[0].Tag != "!!null" }
+	return err == nil && len(documents) < 2 && !slices.ContainsFunc(documents, hasValue)
+}
 
 // parseYAML returns the map at the top of the file, or nil after reporting an error.
 func (e *errorCollector) parseYAML(data []byte) *yamlValue {
@@ -93,7 +121,7 @@ func splitError(err error) (line int, problem string) {
 func explainSyntax(err error) string {
 	switch _, problem := splitError(err); {
 	case strings.Contains(problem, "unknown anchor"): // the parser's text has the name, which may be a password that begins with *
-		return "an alias has no anchor before it; correct the name, or put a value that begins with * in quotes"
+		return "an alias has no anchor before it in this file; correct the name, or put a value that begins with * in quotes"
 	case strings.Contains(problem, "unknown escape"):
 		return problem + `; in double quotes, YAML itself reads each backslash; put a pattern in single quotes, as in '\d+', ` +
 			"or double the backslash"

@@ -31,18 +31,21 @@ const (
 type expander struct {
 	*errorCollector
 	isUTF8    bool                // the file is valid UTF-8, so a utf8.RuneError in a value is meant
-	size      int                 // of the values so far; see maxExpandedSize
 	enclosing map[*yaml.Node]bool // the aliases that are being expanded
 }
 
 // expand returns the value of a node, with its aliases and merges (<<) resolved. It returns nil after reporting an error.
 func (e *errorCollector) expand(root *yaml.Node, isUTF8 bool) *yamlValue {
 	x := expander{errorCollector: e, isUTF8: isUTF8, enclosing: map[*yaml.Node]bool{}}
-	value := x.value(root)
-	if x.size > maxExpandedSize {
-		e.on(1, "the file has too many values, if each alias counts as what it stands for; move some services to other gateways")
+	if e.expandedSize > maxExpandedSize { // an earlier file has the error
+		return nil
 	}
-	if len(e.problems) > 0 {
+	before := len(e.problems)
+	value := x.value(root)
+	if x.expandedSize > maxExpandedSize {
+		e.on(1, "the configuration has too many values, if each alias counts as what it stands for; move some services to other gateways")
+	}
+	if len(e.problems) > before || e.isFull() {
 		return nil
 	}
 	return value
@@ -50,9 +53,9 @@ func (e *errorCollector) expand(root *yaml.Node, isUTF8 bool) *yamlValue {
 
 func (x *expander) value(n *yaml.Node) *yamlValue {
 	v := &yamlValue{line: n.Line, kind: n.Kind, text: n.Value, isDoubleQuoted: n.Style&yaml.DoubleQuotedStyle != 0}
-	x.size += valueSize + len(n.Value)
+	x.expandedSize += valueSize + len(n.Value)
 	switch {
-	case x.size > maxExpandedSize:
+	case x.expandedSize > maxExpandedSize:
 	case x.enclosing[n]:
 		x.on(n.Line, "an alias stands for a value that contains the alias; remove it")
 	case n.Kind == yaml.AliasNode:
@@ -80,7 +83,7 @@ func (x *expander) value(n *yaml.Node) *yamlValue {
 // keys returns the keys of a map. Its own keys take precedence over merged ones.
 func (x *expander) keys(n *yaml.Node) map[string]*yamlValue {
 	keys := map[string]*yamlValue{}
-	for i := 0; i < len(n.Content) && x.size <= maxExpandedSize; i += 2 {
+	for i := 0; i < len(n.Content) && x.expandedSize <= maxExpandedSize; i += 2 {
 		key, value := x.value(n.Content[i]), x.value(n.Content[i+1])
 		value.line = n.Content[i].Line // errors are reported on the key's line
 		switch first := keys[key.text]; {
@@ -109,7 +112,7 @@ func (x *expander) merge(keys map[string]*yamlValue, merged *yamlValue) {
 		if source.kind != yaml.MappingNode && source.kind != yaml.AliasNode { // an alias is left only after another error
 			x.on(merged.line, "<< needs a map or a list of maps, such as <<: *defaults")
 		}
-		x.size += valueSize * len(source.keys) // nested merges copy a key many times
+		x.expandedSize += valueSize * len(source.keys) // nested merges copy a key many times
 		for key, value := range source.keys {
 			if keys[key] == nil {
 				keys[key] = value

@@ -12,11 +12,16 @@ export CGO_ENABLED=0
 
 copy() { install -m 644 -D -t "$@"; } # FOLDER FILE...
 
+[[ $prefix == /* ]] || { echo "PREFIX must be an absolute path, such as $HOME/.local, but it is '$prefix'" >&2; exit 1; }
+
 install -D "$program" "$to/bin/sttcp"
-install -d -m 700 "$destdir/etc/sttcp"
+if [[ -n $destdir || -w /etc ]]; then # a user without root installs only below PREFIX
+	install -d -m 700 "$destdir"/etc/sttcp{,/sttcp.d}
+fi
 copy "$to/lib/systemd/system" configs/package/*.service
 sed -i "s|/usr/bin|$prefix/bin|" "$to"/lib/systemd/system/{sttcp,sttcp-resync@}.service
 install -D -t "$to/share/sttcp" configs/package/copy-tree
+copy "$to/share/sttcp" configs/package/sttcp.schema.json
 
 "$go" run ./cmd/sttcp/internal/manual "$to/share" "$prefix/share/doc/sttcp"
 gzip -9nf "$to"/share/man/man8/sttcp*.8

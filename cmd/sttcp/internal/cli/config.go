@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"strings"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -17,7 +18,8 @@ import (
 
 const defaultConfig = "/etc/sttcp/sttcp.yaml"
 
-// configInput is where a command gets its configuration: the file that -c names, and the overrides by flags and environment.
+// configInput is where a command gets its configuration: the file that -c names, its drop-in files, and the overrides by flags and
+// environment.
 type configInput struct {
 	file    string
 	flags   *pflag.FlagSet
@@ -55,7 +57,7 @@ func (s *configInput) read(host configs.HostChecks) (*configs.Config, error) {
 		host.Addresses = vip.OfHost
 		host.FindSSHD = doctor.FindSSHD
 	}
-	return configs.Parse(s.file, s.content.Text, host, s.content.Overrides...)
+	return s.content.Parse(s.file, host)
 }
 
 // load reads the configuration for a command other than check. If there are several errors, it returns the first one and the number of the
@@ -83,12 +85,22 @@ func (s *configInput) findAdmin(warnings io.Writer) (address, tokenFile string, 
 	}
 	if s.content != nil {
 		if address, tokenFile, ok := s.content.FindAdmin(); ok {
-			fmt.Fprintf(warnings, "sttcp: warning: %s has an error (see sttcp check); querying the node at %s\n", s.file, address)
+			fmt.Fprintf(warnings, "sttcp: warning: %s has an error (see sttcp check); querying the node at %s\n", s.fileWith(err), address)
 			return address, tokenFile, nil
 		}
 	}
 	return "", "", fmt.Errorf("%w; to reach a running node without this file, "+
 		"use --socket PATH (usually --socket /run/sttcp/admin.sock)", err)
+}
+
+// fileWith returns the file that has an error of load: a drop-in file if the error begins with its path, or else the main file.
+func (s *configInput) fileWith(err error) string {
+	for _, file := range s.content.DropIns {
+		if path := file.Path(s.file); strings.HasPrefix(err.Error(), path+":") {
+			return path
+		}
+	}
+	return s.file
 }
 
 // findPage returns admin.metrics. A user who may not read the configuration gets the default, unless a flag or a variable overrides it.
@@ -97,10 +109,15 @@ func (s *configInput) findPage() (address string, err error) {
 	if errors.Is(err, fs.ErrPermission) {
 		return configs.MetricsAddressWithoutFile(s.flags)
 	}
-	if err != nil {
-		return "", err
+	if err == nil {
+		return cfg.Admin.Metrics, nil
 	}
-	return cfg.Admin.Metrics, nil
+	if s.content != nil { // the user may be unable to read only a drop-in file
+		if address, ok := s.content.FindMetrics(); ok {
+			return address, nil
+		}
+	}
+	return "", err
 }
 
 // arguments returns the flags that give a child or successor of this process the same source. cfg is the result of load.

@@ -42,18 +42,26 @@ func writableFiles(h *checkInput) (out []finding) {
 
 // trustedFile is a file that decides what the gateway runs, or a directory with the gateway's state.
 type trustedFile struct {
-	role, path  string
-	isDirectory bool
+	role, path string
+	kind       fileKind
 }
+
+type fileKind int
+
+const (
+	regularFile    fileKind = iota
+	stateDirectory          // the daemon creates it with private permissions
+	dropInDirectory
+)
 
 func (ci *checkInput) trustedDirectories() []trustedFile {
 	if ci.cfg == nil {
 		return nil
 	}
 	node := ci.cfg.Node
-	all := []trustedFile{{"node.run_dir", node.RunDir, true}, {"node.state_dir", node.StateDir, true}}
+	all := []trustedFile{{"node.run_dir", node.RunDir, stateDirectory}, {"node.state_dir", node.StateDir, stateDirectory}}
 	if !ci.isWitness() {
-		all = append(all, trustedFile{"node.bpf_dir", node.BPFDir, true})
+		all = append(all, trustedFile{"node.bpf_dir", node.BPFDir, stateDirectory})
 	}
 	return all
 }
@@ -62,7 +70,11 @@ func (ci *checkInput) trustedFiles() (files []trustedFile) {
 	if ci.file != "" {
 		files = append(files,
 			trustedFile{role: "the configuration", path: ci.file},
-			trustedFile{role: "the overrides in", path: configs.EnvironmentFile(ci.file)})
+			trustedFile{role: "the overrides in", path: configs.EnvironmentFile(ci.file)},
+			trustedFile{"the services in", configs.DropInDirectory(ci.file), dropInDirectory})
+	}
+	for _, path := range ci.config().DropIns {
+		files = append(files, trustedFile{role: "the services in", path: path})
 	}
 	for _, v := range ci.config().VirtualIPs {
 		if v.Notify == nil {
@@ -114,10 +126,10 @@ func (users userIDs) openingsOf(file trustedFile) (all []permissionFlaw) {
 	for links := 0; len(rest) > 0 && links <= maxLinks; {
 		next := filepath.Join(at, rest[0]) // `at` has no links, so ".." is its parent
 		rest = rest[1:]
-		if _, err := os.Lstat(next); os.IsNotExist(err) && file.isDirectory {
-			return all // the daemon creates it with private permissions
+		if _, err := os.Lstat(next); os.IsNotExist(err) && file.kind == stateDirectory {
+			return all
 		}
-		for _, o := range users.openingsAt(at, next) {
+		for _, o := range users.openingsAt(at, next, file.kind) {
 			if !slices.Contains(all, o) {
 				all = append(all, o)
 			}
@@ -137,7 +149,7 @@ func (users userIDs) openingsOf(file trustedFile) (all []permissionFlaw) {
 		}
 	}
 	// The sticky bit does not protect a directory of the gateway, because another user can add a file before the daemon does.
-	if info, err := os.Stat(path); err == nil && file.isDirectory && isSticky(info) && writersOf(info) != "" {
+	if info, err := os.Stat(path); err == nil && file.kind != regularFile && isSticky(info) && writersOf(info) != "" {
 		flaw := writableBy(writersOf(info), at)
 		flaw.fix += " # or, if other programs need it, choose a dedicated directory for the gateway"
 		all = append(all, flaw)
@@ -146,13 +158,17 @@ func (users userIDs) openingsOf(file trustedFile) (all []permissionFlaw) {
 }
 
 // openingsAt examines one entry of a directory. In a directory with the sticky bit, other users can only add entries, and replace their own.
-func (users userIDs) openingsAt(dir, path string) (all []permissionFlaw) {
+func (users userIDs) openingsAt(dir, path string, kind fileKind) (all []permissionFlaw) {
 	parent, err := os.Stat(dir)
 	isShared := err == nil && isSticky(parent) && writersOf(parent) != ""
 	info, err := os.Lstat(path)
 	switch {
 	case os.IsNotExist(err) && isShared:
-		return []permissionFlaw{{fmt.Sprintf("it is missing, and %s may create it in %s", writersOf(parent), dir), "touch " + path}}
+		create := "touch "
+		if kind == dropInDirectory {
+			create = "mkdir "
+		}
+		return []permissionFlaw{{fmt.Sprintf("it is missing, and %s may create it in %s", writersOf(parent), dir), create + path}}
 	case err != nil:
 		return nil
 	}

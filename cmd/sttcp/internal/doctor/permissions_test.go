@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -17,10 +18,13 @@ func TestWritableFiles(t *testing.T) {
 	labtest.NeedRoot(t)
 	const correct = "umask 022; mkdir etc bin lib state var var/run; touch etc/f.yaml lib/move lib/script; ln -s ../lib/move bin/move"
 	for mistake, want := range map[string]string{
-		"true":                                   "",
-		"chmod 666 etc/f.yaml":                   "the configuration ./etc/f.yaml, because every user may write ./etc/f.yaml: chmod go-w ./etc/f.yaml",
-		"install -m664 /dev/null etc/f.env":      "a group may write ./etc/f.env",
-		"chmod 1777 etc":                         "./etc/f.env, because it is missing, and every user may create it in ./etc",
+		"true":                              "",
+		"chmod 666 etc/f.yaml":              "the configuration ./etc/f.yaml, because every user may write ./etc/f.yaml: chmod go-w ./etc/f.yaml",
+		"install -m664 /dev/null etc/f.env": "a group may write ./etc/f.env",
+		"chmod 1777 etc":                    "./etc/f.env, because it is missing, and every user may create it in ./etc",
+		"mkdir -m1777 etc/sttcp.d":          "the services in ./etc/sttcp.d, because every user may write ./etc/sttcp.d",
+		"touch etc/f.env; chmod 1777 etc":   "./etc/sttcp.d, because it is missing, and every user may create it in ./etc: mkdir",
+		"mkdir etc/sttcp.d; install -m666 /dev/null etc/sttcp.d/a.yaml": "every user may write ./etc/sttcp.d/a.yaml",
 		"chown 4242 lib/move":                    "./bin/move, because user 4242 owns ./lib/move: chown -h root ./lib/move",
 		"chown 4242 lib/move state":              "", // the gateway's user
 		"chmod 777 lib/script":                   "every user may write ./lib/script",
@@ -49,6 +53,7 @@ func TestWritableFiles(t *testing.T) {
 			Node:       configs.Node{RunDir: dir + "/var/run", StateDir: dir + "/state", BPFDir: dir + "/var/bpf"},
 			VirtualIPs: []configs.VirtualIP{{Notify: &configs.Notify{Command: []string{dir + "/bin/move", dir + "/lib/script", "/dev/null"}}}},
 		}}
+		h.cfg.DropIns, _ = filepath.Glob(dir + "/etc/sttcp.d/*")
 		problems := strings.ReplaceAll(strings.Join(h.problems(writableFiles), "\n"), dir, ".")
 		if !strings.Contains(problems, want) || (want == "") != (problems == "") {
 			t.Errorf("%s: got %q, want %q", mistake, problems, want)

@@ -31,6 +31,9 @@ const filesSection = `
 /etc/sttcp/sttcp.yaml
 : The configuration. %[1]s/CONFIGURATION.md describes every key.
 
+/etc/sttcp/sttcp.d/\*.yaml
+: Optional files that add services to the configuration.
+
 /etc/sttcp/sttcp.env
 : Optional variables that override keys of the configuration, such as STTCP_NODE_NAME=g1.
 

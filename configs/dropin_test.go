@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/e2e/harness/snippet"
 )
 
 const frontWithoutServices = "virtual_ips:\n  - {name: front, addresses: [{address: 10.9.0.100, interface: eth0}]}\n"
@@ -177,6 +178,26 @@ func TestFileKeepsItsDropIns(t *testing.T) {
 func TestKeysForAnchors(t *testing.T) {
 	const anchors = "x-servers: &pair [{name: s1, address: 10.9.0.11}]\nx-usual: &usual {legs: 1, servers: *pair}\nx-empty:\n"
 	equal(t, "hash", parse(t, anchors+onHost("{<<: *usual, name: web, ports: [7000]}")).Hash(), parse(t, onHost(webService)).Hash())
+}
+
+// TestFilesPage loads the examples of docs/reference/files.md as drop-in files, and validates them with the schema.
+func TestFilesPage(t *testing.T) {
+	snippets, err := snippet.Read("../docs/reference/files.md")
+	labtest.Must(t, err)
+	main, services := strings.Replace(sub("[80]", "[7]"), "name: web", "name: echo", 1), 0
+	for _, s := range snippets {
+		if s.Language != "yaml" {
+			continue
+		}
+		f := File{Text: []byte(main), DropIns: []DropIn{{Name: s.Place, Text: []byte(s.Text)}}}
+		cfg, err := f.Parse("sttcp.yaml", HostChecks{})
+		labtest.Must(t, errors.Join(err, validate(t, s.Text)))
+		for _, v := range cfg.VirtualIPs {
+			services += len(v.Services)
+		}
+		services-- // that of the main file
+	}
+	equal(t, "the services of the examples", services, 4)
 }
 
 var errorOfFile = regexp.MustCompile(`^(f|sttcp\.d/[ab])\.yaml:[1-9][0-9]*: [^\n]+$`)

@@ -16,6 +16,6 @@ virtual_ips:
           - {name: r1, address: 10.9.0.11}
           - {name: r2, address: 10.9.0.12}
         health:                 # only the writable server passes
-          send: "INFO replication\r\n" # with a password, begin with "AUTH PASSWORD\r\n"
+          send: "INFO replication\r\nQUIT\r\n" # with a password, begin with "AUTH PASSWORD\r\n"
           expect: 'role:master'
           timeout: 1s

@@ -56,7 +56,7 @@ var subjects = []subject{
 	resyncedRedis,
 	resyncedFTP,
 	{name: "replicated redis", store: redisStore, replication: &redisReplication,
-		keys: `health: {send: "INFO replication\r\n", expect: "role:master"}`},
+		keys: `health: {send: "INFO replication\r\nQUIT\r\n", expect: "role:master"}`},
 }
 
 // shortSubjects is the number of subjects in the short form, which gives each only one of the two scenes.

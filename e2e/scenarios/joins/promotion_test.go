@@ -30,7 +30,7 @@ func startPromotion(t *testing.T, keys string) *promotion {
 	})
 	const replicated = `protocol: redis
 legs: 1
-health: {send: "INFO replication\r\n", expect: "role:master", interval: 500ms, timeout: 2s}
+health: {send: "INFO replication\r\nQUIT\r\n", expect: "role:master", interval: 500ms, timeout: 2s}
 `
 	p.MustStart(rig.Config{Services: []rig.Service{{Name: "db", Ports: "6379", Extra: replicated + keys}}})
 	p.RedisCLI("s2", "REPLICAOF", p.Lab.Host("s1").Addr4().String(), "6379")

@@ -103,3 +103,15 @@ func TestDescribeHealth(t *testing.T) {
 		}
 	}
 }
+
+func TestMistakesWithUncheckedServers(t *testing.T) {
+	const spare = "{name: s1, address: 10.9.0.11, backup: true, check: false}"
+	for keys, want := range map[string]string{
+		"legs: 1, servers: [" + spare + "]": "servers[0].check: every server is a spare",
+		"legs: 2, stateful: true, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12, check: false}]": "servers[1].check: cannot be false",
+	} {
+		if _, err := Parse("f.yaml", []byte(atHost("ports: [7], "+keys)), HostChecks{}); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want %q", keys, err, want)
+		}
+	}
+}

@@ -157,7 +157,8 @@ func (s *Service) mayHaveTwin(x Server, address netip.Addr, others ResolvedAddre
 // canReach reports whether all legs of a service can have a source address of a server's IP version.
 func (s *Service) canReach(vip *VirtualIP, server netip.Addr) bool {
 	if s.Source == SourceClient {
-		return !slices.ContainsFunc(s.Destinations(vip), func(a netip.Addr) bool { return a.Is4() != server.Is4() })
+		hasOtherVersion := func(a netip.Addr) bool { return a.IsValid() && a.Is4() != server.Is4() }
+		return !hasOtherVersion(s.Listen) && !slices.ContainsFunc(s.Destinations(vip), hasOtherVersion)
 	}
 	if vip.Spread {
 		return len(vip.SourcesLike(server)) > 0

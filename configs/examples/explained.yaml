@@ -114,7 +114,7 @@ cluster:
   # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, timing: {heartbeat: 500ms, lease: 3s}}
   timing: lan  # (default)
 
-# Services at [the host's own addresses](reference/host.md#the-hosts-own-addresses), like `bind *` in HAProxy. Each item has the keys of
+# Services at [the host's own addresses](reference/host.md#the-hosts-own-addresses), as with a socket at `*`. Each item has the keys of
 # a service. A cluster cannot use this key, because these addresses cannot move to another gateway.
 # Default: none; a gateway needs this key or `virtual_ips`
 # Example: services: [{name: legacy, ports: [7000], legs: 2, stateful: false,
@@ -196,9 +196,10 @@ virtual_ips:  # (none)
       - name: web  # (required)
 
         # The address that clients connect to. `vip` means all addresses of the virtual IP. In the top-level `services`, it means all
-        # addresses of the host, and you can choose one of them instead. If the gateway does not have the address, your network
-        # must route its packets through the gateway. At the top level, such a routed address must be that of a server. FTP does not
-        # work at a routed address.
+        # addresses of the host, also those that it gets later, and you can choose one of them instead. `0.0.0.0` means only the
+        # IPv4 addresses, like `bind *` in HAProxy, and `"::"` only the IPv6 addresses. If the gateway does not have the address,
+        # your network must route its packets through the gateway. At the top level, such a routed address must be that of a
+        # server. FTP does not work at a routed address.
         # Example: listen: 10.9.0.80
         listen: vip  # (default)
 
@@ -249,6 +250,12 @@ virtual_ips:  # (none)
             # that. A stateful service cannot have this key.
             # Example: servers: [{name: s1, address: 10.9.0.11, backup: true}, {name: s2, address: 10.9.0.12}]
             backup: false  # (default)
+
+            # If false, the server's health check is only a TCP handshake at its own port, whatever `health` says. With
+            # `backup: true`, that suits a [maintenance page](recipes/servers.md#show-a-maintenance-page), and the status does not
+            # count the server as one that lets the service survive. A stateful service cannot have this key.
+            # Example: servers: [{name: s1, address: 10.9.0.11}, {name: sorry, address: 10.9.0.12, backup: true, check: false}]
+            check: true  # (default)
 
             # The maximum number of connections to this server. If all servers are full, new clients wait in the service's queue.
             # Default: `0`, which means no limit

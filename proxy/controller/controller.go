@@ -93,9 +93,7 @@ func (c *Controller) Intercept() error {
 	if err := c.plane.Steer(c.host.interceptor.Listeners(), c.host.interceptor.WorkerListeners()); err != nil {
 		return err
 	}
-	if err := c.host.interceptor.SetServices(c.services.catalog()); err != nil {
-		c.log.Warn("TPROXY is not available; sk_lookup intercepts new connections", "error", err)
-	}
+	c.host.intercept()
 	if _, err := c.PrepareHost(); !errors.Is(err, datapath.ErrMoreInterfaces) { // the next calls attach them
 		return err
 	}
@@ -124,6 +122,9 @@ func (c *Controller) configurePlane() error {
 
 // PrepareHost repairs the host settings that the data plane needs. It returns what was missing, as text for the log.
 func (c *Controller) PrepareHost() (missing []string, err error) { return c.host.prepare() }
+
+// FollowHost makes the top-level services accept clients at the addresses of v, which comes from configs.Config.FollowHost.
+func (c *Controller) FollowHost(v *configs.VirtualIP) error { return c.host.follow(v) }
 
 // ContinueChecks makes the health checks continue where the previous daemon left off. Call it before Start.
 func (c *Controller) ContinueChecks(checks HealthProgress) {

@@ -63,7 +63,7 @@ func (c *dataplaneConfig) describe(s *catalog.Service) datapath.Service {
 	out := datapath.Service{
 		ID:               s.ID,
 		VirtualIP:        s.VIP.Name,
-		Destinations:     s.Destinations,
+		Destinations:     s.Latest().Destinations,
 		Ports:            cfg.Ports,
 		LagLimit:         cfg.Lag.Limit,
 		Stateful:         cfg.Stateful,
@@ -120,7 +120,7 @@ func (c *dataplaneConfig) sourceOfLegs(s *catalog.Service, shard *configs.Shard,
 	}
 	source := c.routes.Load().Source(&shard.VirtualIP, server)
 	for _, other := range c.atSourcePorts {
-		if slices.Contains(other.Destinations, source) || other.VIP == s.VIP && isAtSharedAddress(other) {
+		if slices.Contains(other.Latest().Destinations, source) || other.VIP == s.VIP && isAtSharedAddress(other) {
 			return netip.Addr{} // the data plane would mistake the server's replies for client packets
 		}
 	}
@@ -143,4 +143,4 @@ func (c *dataplaneConfig) routedSources(s *catalog.Service, shard *configs.Shard
 }
 
 // isAtSharedAddress reports whether any gateway may receive packets from the service's clients.
-func isAtSharedAddress(s *catalog.Service) bool { return s.VIP.Spread && !s.Config.Listen.IsValid() }
+func isAtSharedAddress(s *catalog.Service) bool { return s.VIP.Spread && !s.Config.HasOneAddress() }

@@ -23,11 +23,12 @@ func (l serviceList) startChecks(tasks *goroutineGroup) {
 	}
 }
 
-// reachesServer reports whether any server passes its health checks.
+// reachesServer reports whether any server passes its health checks. A sorry server does not count, because it often runs on this host,
+// and would keep the virtual IP at a gateway that has lost its network.
 func (l serviceList) reachesServer() bool {
 	for _, s := range l {
 		for server := range s.Servers {
-			if !s.health.IsDown(server) {
+			if !s.Servers[server].IsSorryServer() && !s.health.IsDown(server) {
 				return true
 			}
 		}

@@ -11,6 +11,7 @@ import (
 	"sttcp/proxy/dataplane/intercept"
 	"sttcp/proxy/dataplane/ipsec"
 	"sttcp/proxy/dataplane/route"
+	"sttcp/proxy/types/catalog"
 )
 
 // hostNetwork keeps the host's interfaces, routing rules and firewall ready for the data plane, and follows the routes to the servers.
@@ -57,6 +58,34 @@ func (h *hostNetwork) prepare() (missing []string, err error) {
 		err = errors.Join(err, h.loop.call(h.config.setServices))
 	}
 	return missing, cmp.Or(err, attachErr)
+}
+
+// follow makes the top-level services accept clients at the addresses of v, and no longer at others. Open connections continue.
+func (h *hostNetwork) follow(v *configs.VirtualIP) error {
+	return h.loop.call(func() error { // in the loop, so that it cannot undo Stop
+		if h.config.isStopping {
+			return nil
+		}
+		i := 0
+		for _, s := range h.config.services {
+			if s.VIP.IsHost {
+				s.SetDestinations(v.Services[i].Destinations(v))
+				i++
+			}
+		}
+		if err := h.config.setServices(); err != nil {
+			return err
+		}
+		h.intercept()
+		return nil
+	})
+}
+
+// intercept writes the services' destinations to the nftables table.
+func (h *hostNetwork) intercept() {
+	if err := h.interceptor.SetServices(catalog.Group(h.config.services).Latest()); err != nil {
+		h.log.Warn("TPROXY is not available; sk_lookup intercepts new connections", "error", err)
+	}
 }
 
 // reroute looks up the routes to the servers' new addresses and then calls move in the loop.

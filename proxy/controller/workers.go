@@ -164,7 +164,7 @@ func clientSockets(services []*service) iter.Seq2[*service, *netlink.Socket] {
 			for _, socket := range sockets {
 				local := endsOf(socket).To
 				i := slices.IndexFunc(services, func(s *service) bool {
-					return s.Config.HasPort(local.Port()) && slices.Contains(s.Destinations, local.Addr())
+					return s.Config.HasPort(local.Port()) && slices.Contains(s.Latest().Destinations, local.Addr())
 				})
 				isOfClient := i >= 0 && socket.State != unix.BPF_TCP_LISTEN
 				if isOfClient && !yield(services[i], socket) {

@@ -3,6 +3,7 @@ package servers
 import (
 	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 	"strings"
 	"time"
@@ -49,6 +50,9 @@ func (a *redundancyAdvisor) redundancy(service int, now time.Time) Redundancy {
 	if len(a.hardState.servers) == 1 {
 		return Redundancy{Reason: "it has one server", Help: "add a second server to servers"}
 	}
+	if s.RealServers() == 1 {
+		return Redundancy{Reason: "it has one server, apart from a spare with check: false", Help: "add a second server to servers"}
+	}
 	if p, ok := a.backupProblem(service); ok {
 		declines := func(srv int) bool { return a.hardState.program(service, srv).Declines }
 		p.MayHaveReplica = s.Legs == 1 && slices.ContainsFunc(a.hardState.servers, declines)
@@ -79,6 +83,28 @@ func (a *redundancyAdvisor) redundancy(service int, now time.Time) Redundancy {
 	return p
 }
 
+// realServers returns the servers that count when the service must survive a failure; see configs.Server.IsSorryServer.
+func (a *redundancyAdvisor) realServers(svc int) iter.Seq2[int, catalog.Server] {
+	return func(yield func(int, catalog.Server) bool) {
+		for srv, server := range a.catalog[svc].Servers {
+			if !server.IsSorryServer() && !yield(srv, server) {
+				return
+			}
+		}
+	}
+}
+
+// realActive is like statelessPolicy.active, but prefers any real server that serves, as the data plane does.
+func (a *redundancyAdvisor) realActive(svc int) int {
+	active := a.stateless.active(svc)
+	for srv := range a.realServers(svc) {
+		if a.catalog[svc].Servers[active].IsSorryServer() && a.stateless.serves(svc, srv) {
+			return srv
+		}
+	}
+	return active
+}
+
 // whyUncertain returns why a server that is up may not be able to replace another server, or "". The server's next checks will
 // resolve the doubt.
 func (a *redundancyAdvisor) whyUncertain(svc int) string {
@@ -93,16 +119,17 @@ func (a *redundancyAdvisor) whyUncertain(svc int) string {
 	return ""
 }
 
-// outage describes a service with no server up. ok is false if a server is up.
+// outage describes a service with no real server up. ok is false if one is up.
 func (a *redundancyAdvisor) outage(svc int) (p Redundancy, ok bool) {
-	isUp := func(st Status) bool { return st.State == Up || st.State == Diverged }
-	if slices.ContainsFunc(a.effectEmitter.status[svc], isUp) {
-		return p, false
+	for srv := range a.realServers(svc) {
+		if st := a.effectEmitter.statusOf(svc, srv); st.State == Up || st.State == Diverged {
+			return p, false
+		}
 	}
 	var all []string
-	for srv, name := range a.catalog[svc].ServerNames() {
+	for srv, server := range a.realServers(svc) {
 		st := a.effectEmitter.statusOf(svc, srv)
-		all = append(all, fmt.Sprintf("%s is %s (%s)", name, st.State, st.Reason))
+		all = append(all, fmt.Sprintf("%s is %s (%s)", server.Name, st.State, st.Reason))
 		p.Help = cmp.Or(p.Help, a.remedy(svc, srv, st.State))
 	}
 	p.Out = true
@@ -114,7 +141,7 @@ func (a *redundancyAdvisor) outage(svc int) (p Redundancy, ok bool) {
 // otherwise.
 func (a *redundancyAdvisor) weightProblem(svc int) (p Redundancy, ok bool) {
 	usable, unused := 0, ""
-	for srv, server := range a.catalog[svc].Servers {
+	for srv, server := range a.realServers(svc) {
 		switch {
 		case a.effectEmitter.statusOf(svc, srv).State != Up:
 		case server.Weight == 0:
@@ -137,7 +164,7 @@ func (a *redundancyAdvisor) weightProblem(svc int) (p Redundancy, ok bool) {
 // servers unused. ok is false otherwise.
 func (a *redundancyAdvisor) displacementProblem(svc int) (p Redundancy, ok bool) {
 	usable, displaced := 0, ""
-	for srv, server := range a.catalog[svc].Servers {
+	for srv, server := range a.realServers(svc) {
 		switch {
 		case !a.stateless.serves(svc, srv) || server.Weight == 0:
 		case a.stateless.isPreemptedBackup(svc, srv):
@@ -205,12 +232,12 @@ func (a *redundancyAdvisor) advice(names []string) string {
 func (a *redundancyAdvisor) backupProblem(svc int) (Redundancy, bool) {
 	needsAll := a.catalog[svc].Config.Traits().WritesTo == configs.AllServers
 	var first Redundancy
-	for srv, name := range a.catalog[svc].ServerNames() {
-		st := a.effectEmitter.statusOf(svc, srv)
+	for srv, server := range a.realServers(svc) {
+		name, st := server.Name, a.effectEmitter.statusOf(svc, srv)
 		if lost := a.reports.whyUnreliable(srv); lost != nil && st.State == Up && needsAll {
 			return Redundancy{Reason: fmt.Sprintf("%s is about to become stale: %s", name, lost.Reason), Help: "wait"}, true
 		}
-		if !needsAll && srv == a.stateless.active(svc) {
+		if !needsAll && srv == a.realActive(svc) {
 			continue
 		}
 		if st.State == Up && !needsAll {

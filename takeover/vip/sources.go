@@ -63,12 +63,12 @@ func SharedOf(v *configs.VirtualIP) (all []Addr) {
 }
 
 // OfHost returns the addresses that this host has from its own network configuration, in the kernel's order. It leaves out loopback and
-// link-local addresses, and the temporary addresses of RFC 8981, which are for outgoing connections.
+// link-local addresses, tentative ones, and the temporary addresses of RFC 8981, which are for outgoing connections.
 func OfHost() (all []configs.VIPAddress, err error) {
 	present, err := list(unix.AF_UNSPEC)
 	for _, a := range present {
 		isListed := slices.ContainsFunc(all, func(x configs.VIPAddress) bool { return x.Address == a.ip })
-		if a.protocol == Protocol || a.isTemporary || !a.ip.IsGlobalUnicast() || isListed {
+		if a.protocol == Protocol || a.isTemporary || a.isTentative || !a.ip.IsGlobalUnicast() || isListed {
 			continue
 		}
 		if name := nameOf(a.index); name != "" {

@@ -312,6 +312,7 @@ type hostAddr struct {
 	protocol byte // 0: the address has none
 
 	isTemporary bool // RFC 8981
+	isTentative bool // duplicate address detection is still running, or has failed
 }
 
 // find returns an address on an interface with any prefix length, or nil.
@@ -357,6 +358,7 @@ func parse(m []byte) (f hostAddr, err error) {
 	}
 	f.index = int(head.Index)
 	f.isTemporary = head.Family == unix.AF_INET6 && head.Flags&unix.IFA_F_TEMPORARY != 0
+	f.isTentative = head.Flags&(unix.IFA_F_TENTATIVE|unix.IFA_F_OPTIMISTIC) == unix.IFA_F_TENTATIVE
 	for _, attr := range attrs {
 		switch attr.Attr.Type {
 		case unix.IFA_LOCAL: // has priority, because IFA_ADDRESS may be the address of a peer

@@ -46,6 +46,7 @@ services:
   values:
     - [&atHost {name: at-host, ports: [9], health: {interval: 1s, timeout: 2s}, legs: 2, stateful: false, servers: [{name: s1, address: 10.9.0.11}, {name: s2, address: 10.9.0.12}]}]
     - [{<<: *atHost, listen: $address}]
+    - [{<<: *atHost, listen: 0.0.0.0}]
 
 virtual_ips:
   limited: a gateway needs one
@@ -127,6 +128,7 @@ server.address: {values: [10.9.0.13, 10.9.0.99]} # no host has the second one
 server.port: {values: [8, 10]} # the second one is closed
 server.weight: {values: [2, 0], with: *http}
 server.backup: {values: [true, false], with: *http}
+server.check: {values: [false, true], with: *http}
 server.maxconn: {values: [100, 200]}
 
 service.health.port: {values: [8, 9]}

@@ -154,7 +154,7 @@ func TestHostsAddressesChange(t *testing.T) {
 	w.Echoes(first)
 
 	w.Must(g1.IP("address add %v/24 dev eth0", added))
-	w.WaitFinding(status.HostSetting, "10.9.0.77 of eth0 is new")
+	waitServedAt(w, "svc", added)
 	w.Reload(config)
 	w.Echoes(w.Dial(added, 7))
 	addresses := func() string {

@@ -43,7 +43,7 @@ func TestRecipes(t *testing.T) {
 	rollingRestart, grow := unread.take("A rolling restart"), unread.take("Grow to two gateways")
 	operations := unread.take("Add a witness", "Service a gateway", "Upgrade", "Monitor")
 	remove, entrance := unread.take("Remove"), unread.take("Add HTTP/2 and routing")
-	newVersion := unread.take("Try a new version on live traffic")
+	newVersion, maintenancePage := unread.take("Try a new version on live traffic"), unread.take("Show a maintenance page")
 	mailboxes, bringBack := unread.take("Protect mailboxes"), unread.take("Bring back a stale server")
 	spread := unread.take("Spread one address over several gateways")
 	resize := unread.take("Add a gateway to a shared address", "Remove a gateway from a shared address")
@@ -80,6 +80,11 @@ func TestRecipes(t *testing.T) {
 		t.Parallel()
 		o := newOperator(t, "g1")
 		o.follow(slices.Concat(tutorial, newVersion))
+	})
+	t.Run("a maintenance page", func(t *testing.T) {
+		t.Parallel()
+		o := newOperator(t, "g1")
+		o.follow(slices.Concat(installation, webPath, maintenancePage))
 	})
 	t.Run("one address on several gateways", func(t *testing.T) {
 		t.Parallel()

@@ -45,6 +45,7 @@ type route struct {
 	mtu     int          // bytes; 0: the server is on this host
 	network netip.Prefix // subnet that the server and the gateway share; invalid if there is a router between them
 	address netip.Addr   // the gateway's address in this subnet, or the one that the kernel chooses behind a router
+	source  netip.Addr   // for top-level services; see sourceOf
 }
 
 // Read looks up the interfaces and the routes to all servers. A server that has no route now keeps its route from prev, and its health
@@ -108,6 +109,9 @@ func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, host hostView, pr
 		found, err := host.routeTo(server)
 		if err != nil {
 			found = prev.routes[server]
+			if !host.has(found.source) { // health checks could not bind to it, and so would never find the server down
+				found.source = netip.Addr{}
+			}
 		}
 		t.routes[server] = found
 	}
@@ -131,6 +135,10 @@ type hostView struct {
 	addrs  []netlink.Addr
 }
 
+func (h hostView) has(address netip.Addr) bool {
+	return slices.ContainsFunc(h.addrs, func(a netlink.Addr) bool { return prefixOf(a.IPNet).Addr() == address })
+}
+
 // routeTo asks the kernel for the route to a server.
 func (h hostView) routeTo(server netip.Addr) (r route, err error) {
 	routes, err := h.kernel.RouteGet(server.AsSlice())
@@ -150,6 +158,7 @@ func (h hostView) routeTo(server netip.Addr) (r route, err error) {
 	if link.Attrs().Flags&net.FlagLoopback == 0 {
 		r.mtu = lowerLimit(link.Attrs().MTU, ownMTU(routes[0], server))
 	}
+	r.source = h.sourceOf(routes[0])
 	if hasRouter := len(routes[0].Gw) > 0 || routes[0].Via != nil; hasRouter {
 		own, _ := netip.AddrFromSlice(routes[0].Src)
 		r.address = own.Unmap()
@@ -164,21 +173,42 @@ func (h hostView) routeTo(server netip.Addr) (r route, err error) {
 	return r, nil
 }
 
+// sourceOf returns the source that the kernel gives to a program's connection on a route. It replaces a temporary IPv6 address by a
+// permanent one of that network, because the kernel removes a temporary address even if connections use it.
+func (h hostView) sourceOf(r netlink.Route) netip.Addr {
+	chosen, _ := netip.AddrFromSlice(r.Src)
+	chosen = chosen.Unmap()
+	isTemporary := func(a netlink.Addr) bool { return a.IP.Equal(r.Src) && a.Flags&unix.IFA_F_TEMPORARY != 0 }
+	if chosen.Is4() || !slices.ContainsFunc(h.addrs, isTemporary) {
+		return chosen
+	}
+	const unfit = unix.IFA_F_TEMPORARY | unix.IFA_F_DEPRECATED | unix.IFA_F_TENTATIVE
+	for _, a := range h.addrs {
+		if network := prefixOf(a.IPNet); a.Flags&unfit == 0 && network.Contains(chosen) {
+			return network.Addr()
+		}
+	}
+	return chosen
+}
+
 // Source returns the source address of packets from the data plane to a server, for `source: vip`. It is the first of these
 // that exists in the server's IP version, or invalid:
 //
 //  1. a virtual IP in the server's subnet;
-//  2. for a server behind a router, a virtual IP on the interface that leads there, but among the host's own addresses the route decides;
+//  2. for a server behind a router, a virtual IP on the interface that leads there;
 //  3. without a cluster, the gateway's own address, because the server may have no route to a virtual IP;
 //  4. any virtual IP, because it moves with a takeover;
 //  5. the gateway's own address.
 //
-// With spread, it is the address of the first shard.
+// With spread, it is the address of the first shard. For top-level services, it is the source of the kernel's route.
 func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
 	if vip.Spread {
 		return cmp.Or(vip.SourcesLike(server)...)
 	}
 	toServer := t.routes[server]
+	if vip.IsHost {
+		return toServer.source
+	}
 	var onTheWay, anyVirtual netip.Addr
 	for _, virtual := range vip.Addresses {
 		switch {
@@ -186,7 +216,7 @@ func (t *Table) Source(vip *configs.VirtualIP, server netip.Addr) netip.Addr {
 			continue
 		case toServer.network.Contains(virtual.Address):
 			return virtual.Address
-		case !toServer.network.IsValid() && virtual.Interface == toServer.device && !vip.IsHost:
+		case !toServer.network.IsValid() && virtual.Interface == toServer.device:
 			onTheWay = cmp.Or(onTheWay, virtual.Address)
 		}
 		anyVirtual = cmp.Or(anyVirtual, virtual.Address)

@@ -77,7 +77,7 @@ func FindingWith(severity Severity, all []Finding) (found Finding, exists bool) 
 var (
 	// The service cannot serve new clients.
 	Outage = defineKind("outage", SeverityCritical, Summed, FailsDoctor)
-	// All health checks fail, so new clients try servers that are down.
+	// All health checks fail, so new clients try servers that are down, or get a sorry server.
 	NoHealthyServer = defineKind("no_healthy_server", SeverityCritical, Summed, FailsDoctor)
 	// The service would not survive the loss of a server.
 	Unprotected = defineKind("unprotected", SeverityNotice, Summed, InProtection)

@@ -2,6 +2,7 @@ package status
 
 import (
 	"fmt"
+	"net/netip"
 	"strings"
 
 	"sttcp/proxy/servers/state"
@@ -9,13 +10,13 @@ import (
 )
 
 // differingOptions returns a finding that names the servers whose TCP options hold the other servers back.
-func differingOptions(s *state.Service) (f Finding, ok bool) {
+func differingOptions(s *state.Service, isLocal func(netip.Addr) bool) (f Finding, ok bool) {
 	if s.Config.EncryptsForServers() { // the worker has a separate connection to each server
 		return Finding{}, false
 	}
 	var clauses []string
 	for i, server := range s.Servers {
-		if lacks := missingOptions(s, i); len(lacks) > 0 {
+		if lacks := missingOptions(s, i, isLocal); len(lacks) > 0 {
 			clauses = append(clauses, fmt.Sprintf("server %s has %s", server.Name, strings.Join(lacks, " and ")))
 		}
 	}
@@ -27,8 +28,9 @@ func differingOptions(s *state.Service) (f Finding, ok bool) {
 	return Finding{Kind: OptionsDiffer, Service: s.Name, Text: text}, true
 }
 
-// missingOptions describes the TCP options that another server has, but the server at the given index does not.
-func missingOptions(s *state.Service, server int) (lacks []string) {
+// missingOptions describes the TCP options that another server has, but the server at the given index does not. It ignores the MSS
+// of a server on this host, because no network has the MTU of loopback.
+func missingOptions(s *state.Service, server int, isLocal func(netip.Addr) bool) (lacks []string) {
 	own := s.States[server].TCPOptions
 	if !own.IsKnown() {
 		return nil
@@ -36,7 +38,7 @@ func missingOptions(s *state.Service, server int) (lacks []string) {
 	var best conn.TCPOptions
 	for i, other := range s.States {
 		best.Flags |= other.TCPOptions.Flags
-		if s.Servers[i].Address.Is4() == s.Servers[server].Address.Is4() { // with the same MTU, IPv6 has a smaller MSS
+		if at := s.Latest().Servers[i].Address; !isLocal(at) && at.Is4() == s.Servers[server].Address.Is4() { // with the same MTU, IPv6 has a smaller MSS
 			best.MSS = max(best.MSS, other.TCPOptions.MSS)
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"sttcp/configs"
+	"sttcp/proxy/servers"
 	"sttcp/proxy/servers/state"
 )
 
@@ -140,6 +141,16 @@ func triesServersThatAreDown(s *state.Service) bool {
 	return slices.ContainsFunc(s.States, func(server state.Server) bool { return server.IsTried })
 }
 
+// sorryServerInUse returns the name of a sorry server that is up, or "".
+func sorryServerInUse(s *state.Service) string {
+	for i, server := range s.Servers {
+		if server.IsSorryServer() && server.Weight > 0 && s.States[i].State == servers.Up {
+			return server.Name
+		}
+	}
+	return ""
+}
+
 // findingOf returns a service's protection as a finding. ok is false if an operator need not do anything.
 func findingOf(s *state.Service, p Protection, n connCounts) (f Finding, ok bool) {
 	isServedElsewhere := s.IsStandby && !s.Spreads
@@ -147,6 +158,9 @@ func findingOf(s *state.Service, p Protection, n connCounts) (f Finding, ok bool
 	switch {
 	case isServedElsewhere || p.Survives.IsAsConfigured():
 		return Finding{}, false
+	case s.Redundancy.Out && sorryServerInUse(s) != "":
+		kind = NoHealthyServer
+		problem = "sends new clients to its spare " + sorryServerInUse(s)
 	case s.Redundancy.Out && triesServersThatAreDown(s):
 		kind = NoHealthyServer
 		problem = "has no healthy server, so new clients are sent to servers that are down"

@@ -227,7 +227,7 @@ func (r *Reporter) Findings() []Finding {
 		n := counted[s.ID]
 		out = append(out, findingsOf(s, protectionOf(s, n), n, traffic[s.ID].DuplicateWrites, countJoins(r.reporterInputs.Joins, s.ID))...)
 		out = append(out, r.reporterInputs.Waits.findings(s.Service)...)
-		if finding, ok := differingOptions(s); ok {
+		if finding, ok := differingOptions(s, r.reporterInputs.IsLocal); ok {
 			out = append(out, finding)
 		}
 	}
@@ -307,7 +307,7 @@ func addressesOf(s *state.Service) (all []string) {
 	for _, r := range s.Config.Ports {
 		ports = append(ports, r.String())
 	}
-	for _, address := range s.Destinations {
+	for _, address := range s.Latest().Destinations {
 		all = append(all, net.JoinHostPort(address.String(), strings.Join(ports, ",")))
 	}
 	return all

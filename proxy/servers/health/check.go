@@ -30,8 +30,8 @@ func Handshake(ctx context.Context, path Path, header configs.ProxyProtocol, con
 	return err
 }
 
-// Service runs a service's health check once. path leads to a server's own port, and encryption is the configuration for a
-// check over TLS, or nil.
+// Service runs a service's health check once, for a server with `check: true`. path leads to the server's own port, and encryption is the
+// configuration for a check over TLS, or nil.
 func Service(ctx context.Context, s *configs.Service, path Path, encryption *tls.Config, timeout time.Duration) error {
 	cfg := configOf(s, encryption)
 	cfg.Timeout = timeout

@@ -52,6 +52,8 @@ type Config struct {
 	onConnect func(*net.TCPConn) // called after the TCP handshake; may be nil
 	// isSilentOnOldConns reports whether a server has stopped answering on connections that are already open; may be nil.
 	isSilentOnOldConns func(server int) bool
+	// getsOnlyHandshake reports whether a server has `check: false`; may be nil.
+	getsOnlyHandshake func(server int) bool
 }
 
 // ConnectsOnly reports whether a check is only a TCP handshake.

@@ -26,7 +26,7 @@ type fixture struct {
 func newFixture(cfg configs.Service, provenance catalog.ServerNovelty, hasCluster bool) *fixture {
 	b := &fixture{}
 	cfg.Ports, cfg.Health.Rise, cfg.Health.Fall = []configs.PortRange{{First: 80, Last: 80}}, 2, 2
-	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Novelty: provenance}}}, MonitorFuncs{
+	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Server: configs.Server{Check: true}, Novelty: provenance}}}, MonitorFuncs{
 		Report: b.record, HasCluster: hasCluster,
 		IsStandby: func() bool { return b.isStandby }, IsReachedElsewhere: func(int) bool { return b.isReachedElsewhere },
 	})

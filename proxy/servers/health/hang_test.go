@@ -34,7 +34,7 @@ func newHangFixture(t *testing.T) *hangFixture {
 	}
 	for id, handle := range []func(net.Conn){stopped, nil} {
 		addr, _ := serve(t, "127.0.0.1:0", handle)
-		server := configs.Server{Address: addr.Addr(), Port: addr.Port()}
+		server := configs.Server{Address: addr.Addr(), Port: addr.Port(), Check: true}
 		f.service.Servers = append(f.service.Servers, catalog.Server{Server: server, ID: uint16(id), Novelty: catalog.Kept})
 	}
 	return f

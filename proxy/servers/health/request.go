@@ -12,6 +12,11 @@ import (
 
 // checkOnce runs a server's next check.
 func (c *Checker) checkOnce(server int, isRegular bool) (r Result) {
+	if c.cfg.getsOnlyHandshake != nil && c.cfg.getsOnlyHandshake(server) {
+		r = c.shakeHands(c.ctx, server)
+		r.IsRegular = isRegular
+		return r
+	}
 	if c.cfg.RequestInterval == 0 && !c.cfg.ContinuesHandshakes {
 		return c.ask(c.ctx, server, isRegular)
 	}

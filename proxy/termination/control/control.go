@@ -49,9 +49,9 @@ type User struct{ UID, GID int }
 
 // ServiceSetup describes a service with termination.
 type ServiceSetup struct {
-	Name          string // for the log
-	Key           string // identifies the service in messages; see catalog.Service
-	Destinations  []netip.Addr
+	Name          string       // for the log
+	Key           string       // identifies the service in messages; see catalog.Service
+	Destinations  []netip.Addr // see configs.Service.Bindings
 	Ports         []configs.PortRange
 	Balancers     configs.TrustedProxies
 	SendsAsClient bool // it has source: client

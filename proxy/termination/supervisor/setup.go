@@ -28,7 +28,7 @@ func NewSetup(cfg *configs.Config) (setup control.Setup, err error) {
 			return setup, err
 		}
 		setup.Services = append(setup.Services, control.ServiceSetup{
-			Name: s.Name, Destinations: s.Destinations(vip), Ports: s.Ports, IsSSH: s.SSH != nil, IsFTP: s.IsFTP(), TLS: s.TLSOptions(), Keys: files,
+			Name: s.Name, Destinations: s.Bindings(vip), Ports: s.Ports, IsSSH: s.SSH != nil, IsFTP: s.IsFTP(), TLS: s.TLSOptions(), Keys: files,
 			Balancers: s.AcceptProxy, SendsAsClient: s.Source == configs.SourceClient,
 			IsPlain: s.Front() == configs.FrontTCP, IsFramed: s.IsFramed(), SSH: s.SSHOptions(),
 			LagLimit: s.Lag.Limit, KeepAlive: s.KeepAlive, IdleTimeout: s.IdleTimeout,

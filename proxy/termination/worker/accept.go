@@ -47,13 +47,27 @@ func (w *worker) dispatch(socket *net.TCPConn) {
 		w.running.Go(func() { w.serveReencryptor(socket, server) })
 		return
 	}
-	i := slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(realClient.To) })
+	i := w.serviceAt(realClient.To)
 	if i < 0 { // a reload removed the service, or a local program connected to the listener's own address
 		termination.Reset(socket)
 		return
 	}
 	c := w.newClient(socket, realClient, w.services[i])
 	w.running.Go(c.serve)
+}
+
+// serviceAt returns the index of the service to which a client has connected, or -1. A service at that very address comes before one at
+// all addresses of the host.
+func (w *worker) serviceAt(to netip.AddrPort) int {
+	i := slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(to) })
+	if i >= 0 || to.Addr().IsLoopback() {
+		return i
+	}
+	wildcard := netip.IPv6Unspecified()
+	if to.Addr().Is4() {
+		wildcard = netip.IPv4Unspecified()
+	}
+	return slices.IndexFunc(w.services, func(s *service) bool { return s.listensAt(netip.AddrPortFrom(wildcard, to.Port())) })
 }
 
 func (s *service) listensAt(to netip.AddrPort) bool {

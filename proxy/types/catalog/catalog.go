@@ -2,7 +2,7 @@
 // and servers have in the data plane's tables, and groups the services that use the same servers.
 //
 // A Service is immutable once AssignIDs has assigned its IDs, so any goroutine may read it. When a server's host name resolves
-// to a new address, an updated copy is published: see Service.Latest.
+// to a new address, or the host's own addresses change, an updated copy is published: see Service.Latest.
 package catalog
 
 import (
@@ -20,7 +20,7 @@ type Service struct {
 	Name           string
 	Config         *configs.Service
 	VIP            *configs.VirtualIP
-	Destinations   []netip.Addr    // addresses to which clients connect
+	Destinations   []netip.Addr    // addresses to which clients connect; read them from Latest
 	Spreads        bool            // all shards of its virtual IP get connections
 	Session        *session.Config // nil: no server joins its connections
 	Servers        []Server        // in the same order as in all services of the group
@@ -32,7 +32,8 @@ type Service struct {
 	IsNew          bool            // the previous daemon did not have this service and may have used its ID for another
 	HasLostServer  bool            // the previous daemon had a server for it that is missing from this configuration
 
-	latest *atomic.Pointer[Service] // shared with its copies
+	bindings []netip.Addr             // see Location
+	latest   *atomic.Pointer[Service] // shared with its copies
 }
 
 // Server is a server of one service. A host that serves several services has a separate ID in each, because its programs can
@@ -58,7 +59,7 @@ const (
 // IPs have different groups, because each virtual IP can move independently. The services have no IDs until AssignIDs is called.
 func New(cfg *configs.Config) (services []*Service, groups []Group) {
 	for vip, config := range cfg.Services() {
-		s := &Service{Name: config.Name, Config: config, VIP: vip, Destinations: config.Destinations(vip)}
+		s := &Service{Name: config.Name, Config: config, VIP: vip, Destinations: config.Destinations(vip), bindings: config.Bindings(vip)}
 		s.Spreads = vip.Spreads(config)
 		s.Session = session.NewConfig(config)
 		for _, server := range config.Servers {

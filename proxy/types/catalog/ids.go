@@ -245,7 +245,7 @@ func (l *IDAllocator) complete(s *Service, prev numberedService) {
 // serverAt is the reverse of locationOf, for a stored server with an address.
 func (s *Service) serverAt(stored numberedServer) configs.Server {
 	at := stored.Location
-	server := configs.Server{Address: at.Addresses[0], Backup: stored.IsBackup}
+	server := configs.Server{Address: at.Addresses[0], Backup: stored.IsBackup, Check: true}
 	if !slices.Equal(at.Ports, s.Config.Ports) {
 		server.Port = at.Ports[0].First
 	}

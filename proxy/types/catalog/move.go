@@ -2,6 +2,7 @@ package catalog
 
 import (
 	"errors"
+	"net/netip"
 	"slices"
 
 	"sttcp/configs"
@@ -11,8 +12,8 @@ import (
 // ID. Open connections stay at the old address, which is listed in Service.RemovedServers. The effect is the same as editing the address
 // and reloading.
 
-// Latest returns the current version of the service. It differs from s only after a host name has resolved to a new address
-// (see IDAllocator.Move), and then only in Servers and RemovedServers.
+// Latest returns the current version of the service. It differs from s only in Servers and RemovedServers (see IDAllocator.Move), and
+// in Destinations (see SetDestinations).
 func (s *Service) Latest() *Service {
 	if s.latest == nil { // it has no IDs
 		return s
@@ -27,6 +28,13 @@ func (g Group) Latest() Group {
 		latest[i] = s.Latest()
 	}
 	return latest
+}
+
+// SetDestinations publishes a version of the service with other destinations. It must not run at the same time as IDAllocator.Move.
+func (s *Service) SetDestinations(to []netip.Addr) {
+	next := *s.Latest()
+	next.Destinations = to
+	s.latest.Store(&next)
 }
 
 // ClusterName is FullName for other gateways; see configs.Server.ClusterName.

@@ -116,6 +116,32 @@ func translatedServers(h *checkInput) (out []finding) {
 	return out
 }
 
+// translatedOwnClients finds SNAT of this host's own connections to its services, as by Docker's rule for the bridge's address. Linux
+// routes the replies again when it has translated them back, and then drops them on lo for their local source.
+func translatedOwnClients(h *checkInput) []finding {
+	if accepts, _ := h.highest("lo", "accept_local"); accepts != 0 || !h.firewall().hasNAT {
+		return nil
+	}
+	isTried := map[netip.Addr]bool{}
+	for v, s := range h.config().Services() {
+		if s.IsRouted(v) || s.HasTermination() {
+			continue
+		}
+		for _, a := range s.Destinations(v) {
+			if isTried[a] || !a.Is4() {
+				continue
+			}
+			isTried[a] = true
+			// No service has port 0. At a service's port, the data plane would count the probe as a client that the host has refused.
+			if from, _, err := translate(a, netip.AddrPortFrom(a, 0)); err == nil && from != a {
+				return []finding{warn(set(conf("ipv4", "lo", "accept_local"), 1),
+					"this host translates the source of its own connections to %v (SNAT), so they hang at service %s", a, s.Name)}
+			}
+		}
+	}
+	return nil
+}
+
 // translate returns the source and destination of a new outgoing connection after this host's NAT. It sends a SYN that the
 // receiver ignores, and reads the conntrack entry. If from is the zero Addr, the kernel chooses the source.
 func translate(from netip.Addr, to netip.AddrPort) (newFrom netip.Addr, newTo netip.AddrPort, err error) {

@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 func example(t *testing.T) *configs.Config {
 	t.Helper()
 	server := func(name, addr string) configs.Server {
-		return configs.Server{Name: name, Address: netip.MustParseAddr(addr)}
+		return configs.Server{Name: name, Address: netip.MustParseAddr(addr), Check: true}
 	}
 	return &configs.Config{
 		Node: configs.Node{Name: "g1", RunDir: filepath.Join(memory(t), "run", "sttcp"), StateDir: t.TempDir(),

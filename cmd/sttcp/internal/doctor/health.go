@@ -32,7 +32,7 @@ func (ci *checkInput) checkHealth(service *configs.Service) (out []finding) {
 	}
 	failures := 0
 	for _, s := range ci.servers() {
-		if s.service != service {
+		if s.service != service || !s.Check {
 			continue
 		}
 		err := health.Service(context.Background(), service, ci.pathTo(s), encryption, max(service.Health.Timeout, 3*responseTime))
@@ -47,7 +47,7 @@ func (ci *checkInput) checkHealth(service *configs.Service) (out []finding) {
 			out = append(out, warn("", "%s fails its health check (%s)", s, withResponse(err)))
 		}
 	}
-	if failures == len(service.Servers) {
+	if failures == service.RealServers() {
 		out = append(out, fail("correct the service's health key, or fix the servers",
 			"no server of service %s passes its health check", service.Name))
 	}

@@ -11,7 +11,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/takeover/vip"
 )
 
 // foreignListeners finds programs whose clients would reach a service instead of the program.
@@ -64,7 +63,7 @@ func isAtHost(v *configs.VirtualIP, s *configs.Service) bool { return v.IsHost &
 // takenBy returns the listeners that would receive a service's clients if there were no gateway. A wildcard listener is considered only for
 // the host's own addresses, because nobody expects such a program at a virtual IP.
 func takenBy(v *configs.VirtualIP, s *configs.Service, listeners []netip.AddrPort) []netip.AddrPort {
-	destinations := s.Destinations(v)
+	destinations := slices.Concat(s.Destinations(v), s.Bindings(v)) // also those that the host will get
 	return slices.DeleteFunc(slices.Clone(listeners), func(at netip.AddrPort) bool {
 		acceptsAt := func(a netip.Addr) bool { return at.Addr() == a || isAtHost(v, s) && isWildcardFor(at.Addr(), a) }
 		return !s.HasPort(at.Port()) || !slices.ContainsFunc(destinations, acceptsAt)
@@ -119,20 +118,12 @@ func greetsLikeSSH(at netip.AddrPort) bool {
 	return string(greeting) == prefix
 }
 
-// newAddresses finds addresses that a served interface has received since the configuration was read, for example by DHCP.
-func newAddresses(h *checkInput) (out []finding) {
-	for _, v := range h.config().VirtualIPs {
-		servesAll := func(s configs.Service) bool { return !s.Listen.IsValid() }
-		if !v.IsHost || !slices.ContainsFunc(v.Services, servesAll) {
-			continue
-		}
-		present, _ := vip.OfHost() // on error there is nothing to report
-		for _, a := range present {
-			sharesInterface := func(known configs.VIPAddress) bool { return known.Interface == a.Interface }
-			isKnown := slices.Contains(v.Addresses, a) || slices.Contains(h.addresses(), vip.Addr(a))
-			if !isKnown && slices.ContainsFunc(v.Addresses, sharesInterface) {
-				out = append(out, warn("sttcp reload", "the address %s is new, so no service is accepting clients there", vip.Addr(a)))
-			}
+// unservedAddresses finds the host's addresses at which a top-level service must not accept clients.
+func unservedAddresses(h *checkInput) (out []finding) {
+	for _, s := range h.config().Services() {
+		for _, a := range s.LeftToHost {
+			out = append(out, warn("run sttcp check, which names the conflict",
+				"service %s accepts no clients at %v, where its port belongs to a server, another service or the host's SSH server", s.Name, a))
 		}
 	}
 	return out

@@ -24,7 +24,10 @@ func TestTakenBy(t *testing.T) {
 		{true, "10.9.0.100", "[::]:80", true},
 		{true, "10.9.0.100", "[fd09::100]:80", false},
 		{true, "fd09::100", "0.0.0.0:80", false},
-		{true, "10.7.0.5", "0.0.0.0:80", false},
+		{true, "10.9.0.11", "0.0.0.0:80", false}, // a server's address is routed
+		{true, "10.7.0.5", "0.0.0.0:80", true},   // the host may get this address later
+		{true, "0.0.0.0", "0.0.0.0:80", true},
+		{true, "::", "0.0.0.0:80", false},
 	} {
 		cfg := example(t)
 		v, s := &cfg.VirtualIPs[0], service(cfg)

@@ -132,6 +132,8 @@ type fakeProxy struct {
 
 func (p *fakeProxy) Intercept() error { return p.w.do("intercept") }
 
+func (p *fakeProxy) FollowHost(*configs.VirtualIP) error { return p.w.do("follow") }
+
 func (p *fakeProxy) PrepareHost() ([]string, error) { return nil, p.w.do("prepare") }
 
 func (p *fakeProxy) Start() error { return p.w.do("start proxy") }

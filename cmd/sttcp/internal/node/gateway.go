@@ -10,6 +10,7 @@ import (
 	"sttcp/cmd/sttcp/internal/node/member"
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/cmd/sttcp/internal/node/runstate"
+	"sttcp/configs"
 	"sttcp/takeover/vip"
 )
 
@@ -32,7 +33,7 @@ type gateway struct {
 // start starts all parts. The package comment explains their order.
 func (g *gateway) start() error {
 	g.inherit()
-	inspector := host.NewInspector(g.names.Resolved, g.Log)
+	inspector := host.NewInspector(func() *configs.Config { return g.addresses.WithPresent(g.names.Resolved()) }, g.Log)
 	g.backend.HostProblems = inspector.Problems
 	serve := g.serveAlone
 	if g.cfg.Cluster != nil {

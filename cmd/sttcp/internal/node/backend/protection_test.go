@@ -19,6 +19,7 @@ func TestProtection(t *testing.T) {
 	var standby, witness *cluster.Node
 	var neighbour *configs.Service // another service of the virtual IP
 	var s1, s2, s3 *status.Server  // s3 is a backup server
+	var keysOfS3 *configs.Server
 	level := func(l status.ProtectionLevel) { web.Protection = status.Protection{Survives: l, Reason: "why"} }
 	const alsoRuns = ": its machine also runs server "
 	for _, c := range []struct {
@@ -40,6 +41,7 @@ func TestProtection(t *testing.T) {
 		{"stateful, witness dead", func() { neighbour.Stateful, witness.Alive = true, false }, "yes", "no: its virtual IP has a stateful"},
 		{"one of two legs is local", func() { s1.IsLocal = true }, "yes", "yes"},
 		{"both legs can be local", func() { s1.IsLocal, s2.IsLocal = true, true }, "yes", "partly" + alsoRuns + "s1, s2"},
+		{"only a sorry server is remote", func() { s1.IsLocal, s2.IsLocal, keysOfS3.Check = true, true, false }, "yes", "no" + alsoRuns + "s1, s2"},
 		{"all are local", func() { s1.IsLocal, s2.IsLocal, s3.IsLocal = true, true, true }, "yes", "no" + alsoRuns + "s1, s2, s3"},
 		{"local without a backup", func() { s1.IsLocal = true; level(status.SurvivalNo) }, "no", "no" + alsoRuns + "s1, and why"},
 		{"the only leg is local", func() { s1.IsLocal = true; level(status.SurvivalOneLeg) }, "one_leg", "one_leg" + alsoRuns + "s1"},
@@ -68,11 +70,12 @@ func TestProtection(t *testing.T) {
 			},
 		}
 		vip, web, standby, witness, neighbour = &st.VirtualIPs[0], &st.Services[0], &st.Nodes[1], &st.Nodes[2], &cfg.VirtualIPs[0].Services[1]
-		cfg.VirtualIPs[0].Services[0].Servers = []configs.Server{{Name: "s1"}, {Name: "s2"}, {Name: "s3", Backup: true}}
+		cfg.VirtualIPs[0].Services[0].Servers = []configs.Server{{Name: "s1"}, {Name: "s2"}, {Name: "s3", Backup: true, Check: true}}
 		for _, server := range cfg.VirtualIPs[0].Services[0].Servers {
 			st.Servers = append(st.Servers, status.Server{Service: "web", Name: server.Name, State: servers.Up})
 		}
 		s1, s2, s3 = &st.Servers[0], &st.Servers[1], &st.Servers[2]
+		keysOfS3 = &cfg.VirtualIPs[0].Services[0].Servers[2]
 		c.change()
 		begins := func(p status.Protection, want string) bool {
 			return strings.HasPrefix(string(p.Survives)+": "+p.Reason, want)

@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"sttcp/configs"
@@ -22,6 +23,7 @@ type Addresses struct {
 	Lost      []netip.Addr // the addresses that were in the previous configuration but are not in the current one
 
 	cfg          *configs.Config
+	followed     atomic.Pointer[configs.Config] // cfg with the addresses that the top-level services have now
 	log          *slog.Logger
 	addressFuncs AddressFuncs
 	watch        io.Closer
@@ -32,6 +34,7 @@ type Addresses struct {
 // the previous daemon's configuration. The caller must call Close.
 func Open(cfg *configs.Config, addressFuncs AddressFuncs, prev []netip.Addr, log *slog.Logger) (a *Addresses, err error) {
 	a = &Addresses{cfg: cfg, log: log, addressFuncs: addressFuncs, changed: make(chan string, 1)}
+	a.followed.Store(cfg)
 	if a.Inherited, err = addressFuncs.Own(); err != nil {
 		return nil, err
 	}
@@ -39,6 +42,9 @@ func Open(cfg *configs.Config, addressFuncs AddressFuncs, prev []netip.Addr, log
 	a.Lost = slices.DeleteFunc(prev, cfg.MayBeSource) // the others only change their interface
 	if a.watch, err = addressFuncs.Watch(a.signalChange); err != nil {
 		return nil, err
+	}
+	if cfg.Host() != nil { // an address may have arrived since the configuration was read
+		a.signalChange("")
 	}
 	if a.Announcer, err = addressFuncs.NewAnnouncer(MovingAddrs(cfg), log); err != nil {
 		return nil, errors.Join(err, a.watch.Close())

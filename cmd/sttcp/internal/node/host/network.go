@@ -25,6 +25,7 @@ type AddressFuncs struct {
 	Remove        func([]vip.Addr) (removed []netip.Addr, err error)
 	RemoveOthers  func([]vip.Addr) (removed []netip.Addr, err error)
 	Own           func() ([]netip.Addr, error)
+	OfHost        func() ([]configs.VIPAddress, error)
 	Watch         func(changed func(remover string)) (io.Closer, error)
 	NewAnnouncer  func([]vip.Addr, *slog.Logger) (Announcer, error)
 	Sweep         time.Duration // interval between checks when no change is reported
@@ -47,6 +48,7 @@ var Kernel = AddressFuncs{
 	Remove:        vip.Remove,
 	RemoveOthers:  vip.RemoveOthers,
 	Own:           vip.Own,
+	OfHost:        vip.OfHost,
 	Watch:         func(changed func(string)) (io.Closer, error) { return vip.Watch(changed) },
 	NewAnnouncer:  func(addrs []vip.Addr, log *slog.Logger) (Announcer, error) { return announce.New(addrs, log) },
 	Sweep:         5 * time.Second,
@@ -58,6 +60,8 @@ type DataPlane interface {
 	// PrepareHost attaches the data plane and adds the routing that it needs. It returns what was missing. After
 	// datapath.ErrMoreInterfaces, the next call continues.
 	PrepareHost() (missing []string, err error)
+	// FollowHost makes the top-level services accept clients at the addresses of v.
+	FollowHost(v *configs.VirtualIP) error
 }
 
 // MovingAddrs returns the addresses that move between gateways.

@@ -103,13 +103,14 @@ func processorTimeOf(do func()) time.Duration {
 	return time.Duration(after.Nano() - before.Nano())
 }
 
-// restore attaches the data plane where it is missing, and only then adds missing virtual IPs, so that no packet bypasses the
-// data plane. isUnfinished is true if more interfaces are waiting for the data plane.
+// restore attaches the data plane where it is missing, and only then serves new addresses and adds missing virtual IPs, so that no
+// packet bypasses the data plane. isUnfinished is true if more interfaces are waiting for the data plane.
 func (a *Addresses) restore(plane DataPlane, owner DesiredAddresses) (restored []string, isUnfinished bool, err error) {
 	restored, planeErr := plane.PrepareHost()
 	if isUnfinished = errors.Is(planeErr, datapath.ErrMoreInterfaces); isUnfinished {
 		planeErr = nil
 	}
+	followErr := a.followHost(plane)
 	var added []vip.Addr
 	owner.WithWanted(func(wanted []vip.Addr) {
 		added, err = a.addressFuncs.Ensure(wanted)
@@ -120,5 +121,5 @@ func (a *Addresses) restore(plane DataPlane, owner DesiredAddresses) (restored [
 	for _, addr := range added {
 		restored = append(restored, "virtual IP "+addr.String())
 	}
-	return restored, isUnfinished, errors.Join(planeErr, err)
+	return restored, isUnfinished, errors.Join(planeErr, followErr, err)
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"sttcp/configs"
 	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/takeover/vip"
@@ -24,6 +25,8 @@ func (p *slowPlane) PrepareHost() ([]string, error) {
 	return nil, nil
 }
 
+func (*slowPlane) FollowHost(*configs.VirtualIP) error { return nil }
+
 func (*slowPlane) WithWanted(func([]vip.Addr)) {}
 
 // restoreForASecond runs the restore loop on a simulated clock. The host changes once in each of the first milliseconds.
@@ -31,6 +34,7 @@ func restoreForASecond(t *testing.T, plane *slowPlane, changes int) (logged stri
 	var log strings.Builder
 	fakeclock.Test(t, func(*testing.T) {
 		a := &Addresses{log: slog.New(slog.NewTextHandler(&log, nil)), changed: make(chan string, 1)}
+		a.followed.Store(&configs.Config{})
 		a.addressFuncs.Sweep = time.Hour
 		defer a.StartRestoring(plane, plane)()
 		for i := range 1000 {

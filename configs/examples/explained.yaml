@@ -332,6 +332,23 @@ virtual_ips:  # (none)
         # Example: maxconn_per_client: 100
         maxconn_per_client: 100  # (none)
 
+        # The clients that may use the service: IP addresses, prefixes, and absolute paths of files that have one on each line. All other
+        # clients are refused, in both IP versions. A reload reads the files again, and ends the connections of refused clients.
+        # Default: everybody may use the service
+        # Example: allow: [10.9.0.0/24, "fd00::/64"]
+        allow: [10.9.0.0/24, "fd00::/64"]  # (none)
+
+        # The clients that are refused even if `allow` lists them. The entries have the same form as those of `allow`.
+        # Default: none
+        # Example: deny: [10.9.0.66]
+        deny: [10.9.0.66]  # (none)
+
+        # How many new connections one client address may open in a second (`s`), a minute (`m`) or an hour (`h`). The client may
+        # open that many at once. The gateway resets further connections.
+        # Default: no limit
+        # Example: maxrate_per_client: 30/m
+        maxrate_per_client: 30/m  # (none)
+
         # The maximum number of clients that wait because the service or its servers have reached `maxconn`, or for a
         # promotion. Additional clients are reset at once. Unlike in HAProxy, the limit applies to the whole service.
         # Example: maxqueue: 200

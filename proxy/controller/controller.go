@@ -72,6 +72,7 @@ type Controller struct {
 type accessLogs struct {
 	aggregated *logsum.Aggregator // for events that affect many connections at once
 	ends       *status.ConnectionLog
+	refusals   *status.RefusalLog
 	requests   *requestlog.Log // nil without log.requests
 	shortages  *clientnet.Shortages
 }
@@ -87,6 +88,9 @@ const (
 
 // Intercept makes the data plane forward the services' connections.
 func (c *Controller) Intercept() error {
+	if err := c.guardServices(); err != nil {
+		return err
+	}
 	if err := c.loop.call(c.configurePlane); err != nil {
 		return err
 	}
@@ -174,6 +178,7 @@ func (c *Controller) Start() error {
 	left := preReloadConns{services: c.services, hasCluster: c.cfg.Cluster != nil, plane: c.plane, log: c.log}
 	c.tasks.start(left.dropSecondLegs)
 	c.tasks.start(left.resetUnmanaged)
+	c.startBans()
 	c.tasks.start(c.stateWriter.run)
 	c.tasks.start(c.checker.sendHeartbeats)
 	c.tasks.start(func(ctx context.Context) { c.checker.inspectHost(ctx, c.host) })

@@ -22,6 +22,8 @@ type hostNetwork struct {
 	loop        *loop
 	log         *slog.Logger
 
+	tableRestored chan struct{} // wakes the banEnforcer
+
 	readingRoutes sync.Mutex      // held while config.routes changes; guards resolved
 	resolved      *configs.Config // with the current addresses of its host names
 }
@@ -103,12 +105,13 @@ func (h *hostNetwork) reroute(resolved *configs.Config, move func() error) error
 	})
 }
 
-// restoreTable restores the TPROXY rules. Every reload of the host's firewall removes them, which is harmless. That is why
+// restoreTable restores the nftables table. Every reload of the host's firewall removes it, which is routine. That is why
 // this is separate from prepare, whose caller warns about each repair, and backs off after several.
 func (h *hostNetwork) restoreTable() error {
 	restored, err := h.interceptor.RestoreTable()
 	if restored {
 		h.log.Info("restored the nftables table", "table", "inet sttcp")
+		wake(h.tableRestored)
 	}
 	return err
 }

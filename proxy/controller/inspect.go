@@ -2,6 +2,7 @@ package controller
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"time"
 
@@ -33,6 +34,7 @@ type periodicChecker struct {
 	observer *observe.Observer
 	log      *slog.Logger
 
+	refusals  *refusalWatcher
 	drops     *status.DropMonitor
 	overflows *status.OverflowMonitor
 	waits     status.SlowServerMonitor
@@ -53,8 +55,9 @@ func (in *periodicChecker) startCounting(shortages *clientnet.Shortages) error {
 	if err != nil {
 		return err
 	}
-	in.drops = status.NewDropMonitor(in.log, counters.Dropped, status.Refusals, status.Translations,
+	in.drops = status.NewDropMonitor(in.log, counters.Dropped, status.Translations,
 		status.TakenPort, status.FullServers, status.FullService, status.FullClient, status.FullQueue, status.QueueTimeout)
+	in.refusals.start(counters)
 	in.overflows = status.NewOverflowMonitor(shortages, counters)
 	return nil
 }
@@ -85,10 +88,11 @@ func (in *periodicChecker) watchCounters() error {
 	if err != nil {
 		return err
 	}
+	err = in.refusals.update(counters)
 	in.drops.Update(counters.Dropped)
 	in.overflows.Update(counters)
 	in.waits.Update(counters.Waits)
-	return in.observer.RemoveEnded(counters.EndsLost)
+	return errors.Join(err, in.observer.RemoveEnded(counters.EndsLost))
 }
 
 // reportMissed reports the stateful servers that are missing data from an aborted connection. Otherwise only the count before a failover

@@ -41,7 +41,7 @@ func (c *Controller) Reporter() *status.Reporter {
 		HasCluster:   c.cfg.Cluster != nil,
 		BlockedPaths: c.shards.blockedPaths, SlotConflicts: c.plane.Conflicts,
 		Counters: c.plane.Counters, Ends: c.logs.ends, Shortages: c.logs.shortages, Log: c.log,
-		Drops: c.checker.drops, Waits: &c.checker.waits,
+		Drops: c.checker.drops, Firewall: c.checker.refusals.firewall, Refusals: c.logs.refusals, Waits: &c.checker.waits,
 	})
 }
 

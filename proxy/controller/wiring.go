@@ -56,13 +56,16 @@ func New(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log)
 		return nil, errors.Join(err, c.Close())
 	}
 	c.host = &hostNetwork{plane: c.plane, interceptor: interceptor, config: c.config, loop: c.loop, log: log, resolved: cfg}
+	c.host.tableRestored = make(chan struct{}, 1)
+	c.checker.refusals.table = interceptor
 	return c, nil
 }
 
 func newAccessLogs(cfg *configs.Config, log, ended *slog.Logger, requests *requestlog.Log) accessLogs {
 	ends := status.NewConnectionLog(cfg.Log.Connections, ended)
 	ends.Shortages = clientnet.NewShortages(log)
-	return accessLogs{aggregated: logsum.New(log), ends: ends, requests: requests, shortages: ends.Shortages}
+	sums := logsum.New(log)
+	return accessLogs{aggregated: sums, ends: ends, refusals: status.NewRefusalLog(sums), requests: requests, shortages: ends.Shortages}
 }
 
 // addServices creates the services and the other components that depend only on the configuration. Close needs no more than these. It
@@ -104,6 +107,7 @@ func (c *Controller) newWorkers(setup control.Setup) *workerManager {
 	terminated := c.services.where(func(s *service) bool { return s.Config.HasTermination() })
 	reports := &workerReports{
 		services: terminated, loop: c.loop, table: c.plane.Replication(), log: c.log, ends: c.logs.ends, requests: c.logs.requests,
+		refusals: c.logs.refusals,
 	}
 	config := reports.callbacks()
 	config.Dir = workersDir(c.cfg.Node)
@@ -135,6 +139,7 @@ func (c *Controller) restore(grouped []serviceList) error {
 	c.decisions.lazyDelay = time.Duration(len(c.services)) * pausePerService
 	c.addFollowers()
 	c.checker = &periodicChecker{services: c.services, plane: c.plane, source: c.source, observer: c.observer, log: c.log}
+	c.checker.refusals = &refusalWatcher{services: c.services, refusals: c.logs.refusals, firewall: status.NewFirewallMonitor(c.log)}
 	if err := c.checker.startCounting(c.logs.shortages); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/support/requestlog"
 	"sttcp/proxy/termination/control"
 	"sttcp/proxy/termination/supervisor"
@@ -21,6 +22,7 @@ type workerReports struct {
 	table    *datapath.ConnTableSync
 	log      *slog.Logger
 	ends     *status.ConnectionLog
+	refusals *status.RefusalLog
 	requests *requestlog.Log // nil without log.requests
 }
 
@@ -70,8 +72,14 @@ func (w *workerReports) logRequest(r *control.Request) {
 	})
 }
 
+// refusalOf contains the ends that are refusals. They stay out of the connection log, which a stranger could otherwise fill.
+var refusalOf = map[conn.EndReason]clientnet.Refusal{conn.EndDenied: clientnet.Denied, conn.EndRateLimited: clientnet.RateLimited}
+
 func (w *workerReports) logEnd(service string, finalState conn.FinalState) {
-	if s := w.services.withKey(service); s != nil {
+	s := w.services.withKey(service)
+	if reason, isRefusal := refusalOf[finalState.End]; s != nil && isRefusal {
+		w.refusals.Add(s.Name, reason, 1, finalState.Client.Addr())
+	} else if s != nil {
 		finalState.Service = s.ID
 		w.ends.Add(s.Latest(), finalState)
 		if finalState.HasAgreed {

@@ -40,7 +40,7 @@ func RefusingChains() (names []string, err error) {
 	}
 	for _, c := range all {
 		name, meetsClients := ChainForClients(c.Chain)
-		if !meetsClients {
+		if !meetsClients || c.Table.Name == tableName {
 			continue
 		}
 		if c.Policy != nil && *c.Policy == nftables.ChainPolicyDrop || slices.ContainsFunc(c.Rules, refuses) {

@@ -7,13 +7,19 @@ import (
 )
 
 // SetServices steers the services' SYNs to the listening sockets with TPROXY; see SetDestinations for errors. It also notes which of them
-// need policy routing, for RestoreRouting.
+// need policy routing, for RestoreRouting. The table also enforces the services' access keys, unless the error is ErrUnguarded.
 func (in *Interceptor) SetServices(services []*catalog.Service) error {
 	var virtual, routed []Destination
+	var judged []serviceAccess
 	for _, s := range services {
+		access := serviceAccess{name: s.Name}
+		if s.Config.JudgesSYNs() {
+			access.lists, access.rate = s.Config.Access, s.Config.MaxRatePerClient
+		}
 		for _, address := range s.Destinations {
 			for _, ports := range s.Config.Ports {
 				to := Destination{Address: address, Ports: ports, HasTermination: s.Config.HasTermination()}
+				access.to = append(access.to, to)
 				if s.Config.IsRouted(s.VIP) {
 					routed = append(routed, to)
 				} else {
@@ -21,11 +27,14 @@ func (in *Interceptor) SetServices(services []*catalog.Service) error {
 				}
 			}
 		}
+		if len(access.to) > 0 {
+			judged = append(judged, access)
+		}
 	}
 	in.mu.Lock()
 	in.routed = routed
 	in.mu.Unlock()
-	return in.SetDestinations(virtual, routed)
+	return in.setTable(virtual, routed, newAccessRules(judged))
 }
 
 // RestoreRouting adds the policy routing for services whose address the host does not have; see Route.

@@ -14,7 +14,6 @@ import (
 	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"github.com/google/nftables/userdata"
-	"github.com/mdlayher/netlink"
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
@@ -26,7 +25,8 @@ import (
 //	    tproxy ip to 127.0.0.1:PORT  ct timeout set "syn"  counter  comment "sttcp FINGERPRINT"
 //
 // Destinations with termination have rules of their own, with the port of the workers' socket and without the timeout.
-// The table drops nothing and sets no mark. Without the listening socket, a rule has no effect.
+// Without the listening socket, a rule has no effect. The table sets no mark, and refuses only the clients that a service does not admit
+// (access.go).
 const (
 	tableName  = "sttcp"
 	chainName  = "prerouting"
@@ -58,6 +58,8 @@ type table struct {
 	// hasConntrack is true once the host has been seen to track connections. Until then, the table does not mention conntrack,
 	// because that would turn it on for all packets of the host.
 	hasConntrack bool
+	access       accessRules
+	reported     *reported // nil until ensure has run
 }
 
 // rule is a TPROXY rule for destinations of one IP version, either all with termination or all without.
@@ -75,6 +77,10 @@ type rule struct {
 //
 // After an error, RestoreTable tries again. Until then, the data plane's program `steer` handles the SYNs.
 func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
+	return in.setTable(virtual, routed, accessRules{})
+}
+
+func (in *Interceptor) setTable(virtual, routed []Destination, access accessRules) error {
 	var rules []rule
 	for _, fd := range slices.Concat(in.listeners, in.workerListeners) {
 		listener, err := localAddr(fd)
@@ -88,6 +94,7 @@ func (in *Interceptor) SetDestinations(virtual, routed []Destination) error {
 	in.table.mu.Lock()
 	defer in.table.mu.Unlock()
 	in.table.rules = rules
+	in.table.access = access
 	if len(rules) == 0 {
 		return removeTable()
 	}
@@ -142,33 +149,75 @@ func newRules(all []Destination, listener netip.AddrPort, ifLocal bool) (rules [
 	return rules
 }
 
-// comment returns the rule's comment, which contains a fingerprint of the rule. The library does not read all
+// comment returns a rule's comment, which contains a fingerprint of its content. The library does not read all
 // expressions back, so only the comment shows whether the kernel has this rule.
-func (r rule) comment(hasConntrack bool) []byte {
-	text := fmt.Appendln(nil, ruleFormat, r.listener, r.ifLocal, r.to, hasConntrack)
-	sum := sha256.Sum256(text)
+func comment(content ...any) []byte {
+	sum := sha256.Sum256(fmt.Appendln(nil, ruleFormat, content))
 	return userdata.AppendString(nil, userdata.TypeComment, fmt.Sprintf("sttcp %x", sum[:8]))
 }
 
-// ensure writes the kernel's table unless it has exactly this content.
-func (t *table) ensure() (written bool, err error) {
+func (r rule) comment(hasConntrack bool) []byte {
+	return comment(r.listener, r.ifLocal, r.to, hasConntrack)
+}
+
+// isCurrent reports whether the kernel's table has exactly this content.
+func (t *table) isCurrent() (bool, error) {
 	has, exists, err := readTable()
-	if err != nil {
+	isSame := func(h *nftables.Rule, r rule) bool { return bytes.Equal(h.UserData, r.comment(t.hasConntrack)) }
+	if !exists || !slices.EqualFunc(has, t.rules, isSame) {
 		return false, err
 	}
-	isSame := func(h *nftables.Rule, r rule) bool { return bytes.Equal(h.UserData, r.comment(t.hasConntrack)) }
-	if exists && slices.EqualFunc(has, t.rules, isSame) {
+	has, _ = new(nftables.Conn).GetRules(newTable(), &nftables.Chain{Name: accessChain}) // the chain may be missing
+	isOther := func(h *nftables.Rule) bool { return !bytes.Equal(h.UserData, comment(t.access.fingerprint)) }
+	return len(has) == t.access.ruleCount() && !slices.ContainsFunc(has, isOther), nil
+}
+
+// kernelFeatures is how much of the table is written. Each value includes the previous ones.
+type kernelFeatures int
+
+const (
+	onlyAccess    kernelFeatures = iota
+	withTPROXY                   // the rules that steer SYNs
+	withConntrack                // the timeout policy, and the chain that counts translated SYNs
+)
+
+// ensure writes the kernel's table unless it has exactly this content.
+func (t *table) ensure() (written bool, err error) {
+	isCurrent, err := t.isCurrent()
+	if isCurrent && t.reported == nil { // the previous daemon has reported these counts
+		t.reported = newReported()
+		_, _ = t.takeRefused()
+		_, _ = t.takeDropped()
+	}
+	if isCurrent {
 		return false, nil
 	}
-	err = writeTable(t, t.hasConntrack)
-	if errors.Is(err, unix.ENOENT) || errors.Is(err, unix.EOPNOTSUPP) { // the kernel may be missing CONFIG_NF_CONNTRACK_TIMEOUT
-		err = writeTable(t, false)
+	t.reported = newReported()
+	if err == nil {
+		err = t.write()
 	}
-	if err != nil {
-		err = fmt.Errorf("write nftables table inet %s (it needs the kernel modules nft_tproxy and nft_fib_inet): %w", tableName, err)
+	if err == nil {
+		return true, nil
+	}
+	err = fmt.Errorf("write nftables table inet %s (it needs the kernel modules nft_tproxy and nft_fib_inet): %w", tableName, err)
+	if !t.access.hasGuards() {
 		return false, errors.Join(err, removeTable()) // old rules may intercept ports that no longer belong to a service
 	}
-	return true, nil
+	if accessErr := writeTable(t, onlyAccess); accessErr != nil { // the old rules stay, because they may still refuse the right clients
+		const needs = "they need the kernel modules nft_limit and nft_reject_inet, and in a user namespace a net.core.wmem_max of"
+		return false, fmt.Errorf("%w (%s %d): %w", ErrUnguarded, needs, t.access.size, accessErr)
+	}
+	return true, err
+}
+
+func (t *table) write() error {
+	if t.hasConntrack {
+		err := writeTable(t, withConntrack)
+		if !errors.Is(err, unix.ENOENT) && !errors.Is(err, unix.EOPNOTSUPP) { // the kernel may be missing CONFIG_NF_CONNTRACK_TIMEOUT
+			return err
+		}
+	}
+	return writeTable(t, withTPROXY)
 }
 
 func newTable() *nftables.Table {
@@ -194,6 +243,12 @@ func readTable() (rules []*nftables.Rule, exists bool, err error) {
 	return rules, true, nil
 }
 
+// IsTableMissing reports whether the kernel has no table of the gateway. It is cheaper than RestoreTable.
+func IsTableMissing() bool {
+	_, err := new(nftables.Conn).ListTableOfFamily(tableName, nftables.TableFamilyINet)
+	return errors.Is(err, unix.ENOENT)
+}
+
 func hasTable() bool {
 	_, exists, _ := readTable() // removeTable reports the error
 	return exists
@@ -216,135 +271,59 @@ func removeTable() error {
 	return nil
 }
 
-// writeTable replaces the table in one transaction. withConntrack adds what needs conntrack: the timeout policy,
-// and the chain that counts translated SYNs.
-func writeTable(content *table, withConntrack bool) error {
-	conn, err := nftables.New(nftables.WithSockOptions(enlargeBuffers))
+// writeTable replaces the table in one transaction.
+func writeTable(content *table, has kernelFeatures) error {
+	tx, err := newTransaction(transactionSize + content.access.size)
 	if err != nil {
 		return err
 	}
-	t := newTable()
-	conn.DelTable(conn.AddTable(t)) // a deletion alone fails if there is no table
-	conn.AddTable(t)
-	addChain := func(name string) *nftables.Chain {
-		return conn.AddChain(&nftables.Chain{
-			Name:     name,
-			Table:    t,
-			Type:     nftables.ChainTypeFilter,
-			Hooknum:  nftables.ChainHookPrerouting,
-			Priority: nftables.ChainPriorityRef(chainPriority),
-		})
-	}
-	chain := addChain(chainName)
+	tx.addBaseChain(chainName, nftables.ChainHookPrerouting, chainPriority)
 	var setTimeout []expr.Any
-	var translated *nftables.Chain
-	if withConntrack {
-		conn.AddObj(&nftables.NamedObj{Table: t, Name: policyName, Type: policyType, Obj: &expr.CtTimeout{
+	if has == withConntrack {
+		tx.conn.AddObj(&nftables.NamedObj{Table: tx.table, Name: policyName, Type: policyType, Obj: &expr.CtTimeout{
 			L3Proto: unix.NFPROTO_INET, L4Proto: unix.IPPROTO_TCP, Policy: expr.CtStatePolicyTimeout{expr.CtStateTCPSYNSENT: synTimeout},
 		}})
 		setTimeout = []expr.Any{&expr.Objref{Type: int(policyType), Name: policyName}}
-		translated = addChain(translatedChain)
+		tx.addBaseChain(translatedChain, nftables.ChainHookPrerouting, chainPriority)
 	}
-	for i, r := range content.rules {
-		set, err := r.addSet(conn, t, 2*i+1)
-		if err != nil {
-			return err
+	for _, r := range content.rules {
+		var all []expr.Any // without TPROXY, the rule only carries its comment
+		if has >= withTPROXY {
+			all = slices.Concat(r.match(r.addSet(tx)), r.tproxy())
 		}
-		all := slices.Concat(r.match(set), r.tproxy())
-		if withConntrack && !r.to[0].HasTermination { // conntrack sees the whole connection to the worker
+		if has == withConntrack && !r.to[0].HasTermination { // conntrack sees the whole connection to the worker
 			all = append(all, setTimeout...)
-			if set, err = r.addSet(conn, t, 2*i+2); err != nil {
-				return err
-			}
-			conn.AddRule(&nftables.Rule{Table: t, Chain: translated, Exprs: r.countTranslated(set)})
+			tx.addRule(translatedChain, nil, r.countTranslated(r.addSet(tx)))
 		}
-		all = append(all, &expr.Counter{})
-		conn.AddRule(&nftables.Rule{Table: t, Chain: chain, Exprs: all, UserData: r.comment(content.hasConntrack)})
+		tx.addRule(chainName, r.comment(content.hasConntrack), all, []expr.Any{&expr.Counter{}})
 	}
-	return conn.Flush()
+	content.access.add(tx, comment(content.access.fingerprint))
+	return tx.commit()
 }
 
-// transactionSize is the room for the largest table in a netlink socket, in bytes. A destination is an element of two sets.
+// transactionSize is the room for the most TPROXY rules in a netlink socket, in bytes. A destination is an element of two sets.
 const transactionSize = 2 * 256 * configs.MaxPortBlocks
 
-// enlargeBuffers makes room for a transaction, which must be one message, and for the kernel's replies. In a user namespace the
-// kernel permits only net.core.wmem_max, which is enough for a smaller table.
-func enlargeBuffers(conn *netlink.Conn) error {
-	_ = conn.SetWriteBuffer(transactionSize)
-	_ = conn.SetReadBuffer(transactionSize)
-	return nil
-}
-
-// addSet adds a set with the rule's destinations, which one rule of the kernel can use. Without an ID, the library would take
-// one from a global variable that has no lock.
-func (r rule) addSet(conn *nftables.Conn, t *nftables.Table, id int) (*nftables.Set, error) {
-	set := &nftables.Set{
-		ID: uint32(id), Name: "__set%d", Table: t, Anonymous: true, Constant: true, Interval: true, Concatenation: true,
-		KeyType: nftables.MustConcatSetType(r.version().addressType, nftables.TypeInetService),
-	}
-	return set, conn.AddSet(set, r.elements())
-}
-
-// ipVersion contains what differs between the rules for IPv4 and IPv6.
-type ipVersion struct {
-	family         byte
-	addressType    nftables.SetDatatype
-	offset, length uint32 // location of the destination address in the IP header, in bytes
+// addSet adds a set with the rule's destinations, which one rule of the kernel can use.
+func (r rule) addSet(tx *transaction) *nftables.Set {
+	return tx.addSet(&nftables.Set{
+		Name: "__set%d", Anonymous: true, Constant: true, Interval: true, Concatenation: true, KeyType: r.version().destinationType(),
+	}, elementsOf(r.to))
 }
 
 func (r rule) version() ipVersion {
 	if r.listener.Addr().Is4() {
-		return ipVersion{family: unix.NFPROTO_IPV4, addressType: nftables.TypeIPAddr, offset: 16, length: 4}
+		return ip4
 	}
-	return ipVersion{family: unix.NFPROTO_IPV6, addressType: nftables.TypeIP6Addr, offset: 24, length: 16}
+	return ip6
 }
-
-// elements returns the rule's destinations as ranges of keys. A key is an address and a port, which is padded to 4 bytes.
-func (r rule) elements() (out []nftables.SetElement) {
-	key := func(a netip.Addr, port uint16) []byte {
-		return slices.Concat(a.AsSlice(), binaryutil.BigEndian.PutUint16(port), []byte{0, 0})
-	}
-	for _, d := range r.to {
-		out = append(out, nftables.SetElement{Key: key(d.Address, d.Ports.First), KeyEnd: key(d.Address, d.Ports.Last)})
-	}
-	return out
-}
-
-// Offsets in the TCP header, and TCP's flags (RFC 9293, section 3.1).
-const (
-	portOffset  = 2
-	flagsOffset = 13
-
-	flagFIN = 0x01
-	flagSYN = 0x02
-	flagRST = 0x04
-	flagACK = 0x10
-)
 
 // match returns the expressions that match only a SYN to a destination in set.
 func (r rule) match(set *nftables.Set) []expr.Any {
-	const value = unix.NFT_REG_1
-	equals := func(data ...byte) expr.Any { return &expr.Cmp{Op: expr.CmpOpEq, Register: value, Data: data} }
 	v := r.version()
-	afterAddress := unix.NFT_REG32_00 + v.length/4
-	all := []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: value}, equals(v.family),
-		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: value}, equals(unix.IPPROTO_TCP),
-		&expr.Payload{DestRegister: value, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
-		&expr.Bitwise{
-			SourceRegister: value,
-			DestRegister:   value,
-			Len:            1,
-			Mask:           []byte{flagFIN | flagSYN | flagRST | flagACK},
-			Xor:            []byte{0},
-		},
-		equals(flagSYN),
-		&expr.Payload{DestRegister: value, Base: expr.PayloadBaseNetworkHeader, Offset: v.offset, Len: v.length},
-		&expr.Payload{DestRegister: afterAddress, Base: expr.PayloadBaseTransportHeader, Offset: portOffset, Len: 2},
-		&expr.Lookup{SourceRegister: value, SetName: set.Name, SetID: set.ID},
-	}
+	all := slices.Concat(v.matchFlags(flagFIN|flagSYN|flagRST|flagACK), v.loadDestination(), lookUp(set))
 	if r.ifLocal {
-		all = append(all, &expr.Fib{Register: value, FlagDADDR: true, ResultADDRTYPE: true},
+		all = append(all, &expr.Fib{Register: unix.NFT_REG_1, FlagDADDR: true, ResultADDRTYPE: true},
 			equals(binaryutil.NativeEndian.PutUint32(unix.RTN_LOCAL)...))
 	}
 	return all

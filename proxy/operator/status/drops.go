@@ -5,7 +5,6 @@ import (
 	"sync"
 	"time"
 
-	"sttcp/proxy/dataplane/intercept"
 	"sttcp/proxy/support/clientnet"
 )
 
@@ -16,9 +15,6 @@ type DropCounter struct {
 	Message string        // for the log, and the beginning of the finding's text
 	Remedy  func() string // called after the counter has grown; may be slow
 }
-
-// Refusals counts the new connections that this host did not let through to the listening sockets.
-var Refusals = DropCounter{Counter: "not_admitted", Kind: Refused, Message: "this host refuses new connections", Remedy: intercept.ExplainRefusals}
 
 // Translations counts the clients that reach a service only through DNAT. intercept.CountTranslated returns its counter.
 var Translations = DropCounter{

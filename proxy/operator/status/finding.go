@@ -111,8 +111,10 @@ var (
 var (
 	// The host cannot send to a client.
 	ClientUnreachable = defineKind("client_unreachable", SeverityNotice, Relayed)
-	// The host blocks new connections.
+	// The host blocks new connections, and a service admits nobody.
 	Refused = defineKind("refused", SeverityCritical, Relayed)
+	// The host drops the new connections of some clients, while others are served.
+	Filtered = defineKind("filtered", SeverityNotice, Relayed)
 	// A resource that all clients share is full, or was full recently. The resource decides whether that is an outage.
 	Full = defineKind("full", SeverityNotice, Relayed)
 	// There is no free source port for new connections.

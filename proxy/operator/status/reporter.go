@@ -48,6 +48,8 @@ type ReporterInputs struct {
 	Counters   func() (datapath.Counters, error)
 	Ends       *ConnectionLog
 	Drops      *DropMonitor
+	Firewall   *FirewallMonitor
+	Refusals   *RefusalLog
 	Waits      *SlowServerMonitor
 	Shortages  *clientnet.Shortages
 	Log        *slog.Logger
@@ -151,6 +153,7 @@ func (r *Reporter) Services() []Service {
 			Accepted:         inTable.Connections + inWorkers.Connections,
 			BytesIn:          inTable.FromClient + inWorkers.FromClient,
 			BytesOut:         inTable.ToClient + inWorkers.ToClient,
+			Refused:          r.reporterInputs.Refusals.countsOf(s.Name),
 			Ended:            r.reporterInputs.Ends.countsOf(s.ID),
 			ProtectionInputs: ProtectionInputs{Counts: n, Redundancy: s.Redundancy, IsTrying: triesServersThatAreDown(s), SlotConflicts: conflicts[s.ID]},
 			Joins:            countJoins(r.reporterInputs.Joins, s.ID), Termination: string(s.Config.Front()), DuplicateWrites: inTable.DuplicateWrites,
@@ -220,6 +223,7 @@ func (r *Reporter) outcomes(s *state.Service) (all []FailureCounts) {
 func (r *Reporter) Findings() []Finding {
 	connections := r.inventory()
 	out := slices.Concat(Handshakes(connections), r.reporterInputs.Drops.Findings(), r.reporterInputs.ShardFindings(), workerFindings(connections.Workers))
+	out = append(out, r.reporterInputs.Firewall.Findings()...)
 	out = append(out, FullFindings(r.reporterInputs.Shortages.Recent())...)
 	counted := r.count(connections)
 	traffic := r.readCounters().Services

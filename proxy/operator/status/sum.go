@@ -167,6 +167,7 @@ func (s *Service) add(other Service) {
 	s.Turns.WaitSeconds += other.Turns.WaitSeconds
 	s.Turns.Timeouts += other.Turns.Timeouts
 	s.Drifts += other.Drifts
+	s.Refused = sumByKey(s.Refused, other.Refused)
 	s.Ended = sumByKey(s.Ended, other.Ended)
 	s.FailureCounts.add(other.FailureCounts)
 	s.Responses = sumOfResponses(s.Responses, other.Responses)

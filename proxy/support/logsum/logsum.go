@@ -57,7 +57,10 @@ func New(log *slog.Logger) *Aggregator { return &Aggregator{log: log, sums: map[
 
 // Add counts one occurrence of a line with the given attributes. The Aggregator never frees the memory for a combination, so the
 // values must come from the configuration, or have the type SampleValue.
-func (ag *Aggregator) Add(line Line, attrs ...any) {
+func (ag *Aggregator) Add(line Line, attrs ...any) { ag.AddCount(line, 1, attrs...) }
+
+// AddCount is like Add, for count occurrences. count must be positive.
+func (ag *Aggregator) AddCount(line Line, count int, attrs ...any) {
 	key := fmt.Sprintln(line.Message, slices.DeleteFunc(slices.Clone(attrs), isExample))
 	ag.mu.Lock()
 	defer ag.mu.Unlock()
@@ -66,7 +69,7 @@ func (ag *Aggregator) Add(line Line, attrs ...any) {
 		s = &aggregate{Line: line, restedAt: time.Now()}
 		ag.sums[key] = s
 	}
-	if s.unlogged++; s.unlogged > 1 {
+	if s.unlogged += count; s.unlogged > count {
 		return
 	}
 	s.attrs = attrs

@@ -54,7 +54,9 @@ type ServiceSetup struct {
 	Destinations  []netip.Addr // see configs.Service.Bindings
 	Ports         []configs.PortRange
 	Balancers     configs.TrustedProxies
-	SendsAsClient bool // it has source: client
+	Access        configs.AccessLists
+	MaxRate       configs.Rate // zero unless the worker enforces maxrate_per_client
+	SendsAsClient bool         // it has source: client
 	IsSSH, IsFTP  bool
 	IsPlain       bool // it has neither SSH nor TLS
 	IsFramed      bool

@@ -262,13 +262,17 @@ func (c *client) serve() {
 	c.finish(end)
 }
 
-// handle passes the client to the Handler, unless a required PROXY header is missing or invalid.
+// handle passes the client to the Handler, unless a required PROXY header is missing or invalid, or the service refuses the client.
 func (c *client) handle() termination.CloseReason {
 	if len(c.service.Balancers) > 0 {
 		if err := c.meetBalancer(); err != nil {
 			termination.Reset(c.conn)
 			return termination.CloseReason{Reason: conn.EndHandshakeFailed, Detail: err.Error()}
 		}
+	}
+	if why, isRefused := c.service.refusal(c.realClient); isRefused {
+		termination.Reset(c.conn)
+		return termination.CloseReason{Reason: why}
 	}
 	return c.service.handler.Serve(c.ctx, c)
 }

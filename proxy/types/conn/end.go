@@ -13,6 +13,8 @@ const (
 	EndVirtualIPMoved
 	EndInternalError // a defect in the worker
 	EndBadRequest    // the worker rejected an HTTP request; see protocol.ForwardedRewriter
+	EndDenied        // allow or deny refuses the client
+	EndRateLimited   // the client has exceeded maxrate_per_client
 )
 
 // EndRequestLost replaces the data plane's reason if the daemon knows that the server did not complete its response to a request.
@@ -32,7 +34,7 @@ var endNames = map[EndReason]string{
 	EndLoginRefused: "login_refused", EndLoginTimeout: "login_timeout",
 	EndCrowdedOut: "crowded_out", EndWorkerFull: "worker_full",
 	EndVirtualIPMoved: "virtual_ip_moved", EndInternalError: "internal_error",
-	EndBadRequest: "bad_request",
+	EndBadRequest: "bad_request", EndDenied: "denied", EndRateLimited: "rate_limited",
 }
 
 // String returns the reason's name, such as "client_closed".

@@ -15,6 +15,7 @@ import (
 	"sttcp/cmd/sttcp/internal/page"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/servers"
+	"sttcp/proxy/support/clientnet"
 )
 
 const aboutStatus = `Show what is wrong, whether clients are served, and what they would survive.
@@ -126,6 +127,9 @@ func printServices(w textWrapper, st admin.Status) {
 	for _, s := range st.Services {
 		if s.Queued > 0 {
 			fmt.Fprintf(w, "clients in the queue of %s: %d\n", s.Name, s.Queued)
+		}
+		if denied, limited := s.Refused[string(clientnet.Denied)], s.Refused[string(clientnet.RateLimited)]; denied+limited > 0 {
+			w.paragraph("  ", fmt.Sprintf("connections that %s has refused: %d by allow or deny, %d by maxrate_per_client", s.Name, denied, limited))
 		}
 		if s.IsLagLimitRaised {
 			w.paragraph("  ", fmt.Sprintf("lag.limit of %s: %v, raised by a slow response", s.Name, lagLimitOf(s)))

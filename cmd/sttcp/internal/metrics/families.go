@@ -7,6 +7,7 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
+	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/notify"
 )
@@ -132,6 +133,10 @@ func families() []metricFamily {
 		{
 			"service_accepted_total", "Connections accepted.",
 			counter, ofService, services(func(s status.Service) float64 { return float64(s.Accepted) }),
+		},
+		{
+			"service_refused_total", "New connections that allow or deny (denied) or maxrate_per_client (rate_limited) refused.",
+			counter, labels("service", "reason"), refused,
 		},
 		{
 			"service_received_bytes_total", "Bytes from clients.",
@@ -389,6 +394,14 @@ func ended(st *admin.Status, add addSampleFunc) {
 		}
 		for reason, n := range s.Ended {
 			add(float64(n), s.Name, reason)
+		}
+	}
+}
+
+func refused(st *admin.Status, add addSampleFunc) {
+	for _, s := range st.Services {
+		for _, reason := range clientnet.Refusals {
+			add(float64(s.Refused[string(reason)]), s.Name, string(reason))
 		}
 	}
 }

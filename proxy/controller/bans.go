@@ -1,0 +1,127 @@
+package controller
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"sttcp/proxy/dataplane/intercept"
+	"sttcp/proxy/operator/inventory"
+	"sttcp/proxy/support/wait"
+	"sttcp/proxy/types/conn"
+)
+
+const (
+	// guardEvery is how often the daemon looks for its nftables table while a service depends on it. A reload of the host's firewall
+	// removes the table, and the data plane then admits everybody.
+	guardEvery = 20 * time.Millisecond
+	sweepEvery = 500 * time.Millisecond // the shortest interval between two sweeps
+	// settleTime is how long after a change a connection of a refused client may still appear, such as one that a takeover replicates late.
+	settleTime = 2 * time.Second
+)
+
+// banEnforcer resets the open connections of the clients that allow and deny refuse. Such connections date from before a reload, come from
+// a gateway with another configuration, or were opened while the nftables table was missing.
+type banEnforcer struct {
+	services serviceList // only the services whose lists may refuse a client
+	roles    []*shardRole
+	source   inventory.ConnSources
+	log      *slog.Logger
+	// loginTime is how long a previous daemon's worker may take to admit a client that it has accepted.
+	loginTime time.Duration
+	restored  chan struct{} // see wake
+}
+
+// guardServices writes the services' access keys to the nftables table. It comes before the data plane learns of a new service, which
+// would otherwise be open to everybody for a moment.
+func (c *Controller) guardServices() error {
+	if !slices.ContainsFunc(c.services, judgesSYNs) {
+		return nil
+	}
+	err := c.host.interceptor.SetServices(c.services.catalog())
+	if err != nil && !errors.Is(err, intercept.ErrUnguarded) {
+		c.log.Warn("TPROXY is not available; sk_lookup intercepts new connections", "error", err)
+		return nil
+	}
+	return err
+}
+
+// startBans starts the background work for the services' access keys.
+func (c *Controller) startBans() {
+	if slices.ContainsFunc(c.services, judgesSYNs) {
+		c.tasks.start(func(ctx context.Context) { guardTable(ctx, c.host) })
+	}
+	listed := c.services.where(func(s *service) bool { return s.Config.Access.MayRefuse() })
+	if len(listed) == 0 {
+		return
+	}
+	b := &banEnforcer{services: listed, roles: c.roles, source: c.source, log: c.log, restored: c.host.tableRestored}
+	if slices.ContainsFunc(listed, func(s *service) bool { return s.Config.HasTermination() }) {
+		b.loginTime = workerStartTime + c.cfg.Node.Worker.HandshakeTimeout + c.cfg.Node.Worker.LoginTimeout
+	}
+	c.tasks.start(b.run)
+}
+
+// guardTable restores the nftables table soon after it was removed, until ctx ends.
+func guardTable(ctx context.Context, h *hostNetwork) {
+	for wait.Sleep(ctx, guardEvery) {
+		if intercept.IsTableMissing() && h.restoreTable() != nil {
+			wait.Sleep(ctx, inspectEvery) // inspectHost logs the error
+		}
+	}
+}
+
+// run sweeps after the start and after each change, until ctx ends.
+func (b *banEnforcer) run(ctx context.Context) {
+	until := time.Now().Add(settleTime + b.loginTime)
+	standbys := b.standbys()
+	for isDue := true; ; {
+		began := time.Now()
+		if isDue {
+			if err := b.sweep(); err != nil {
+				b.log.Error("connections of refused clients may still be open", "error", err)
+			}
+		}
+		if !wait.Sleep(ctx, max(sweepEvery, 10*time.Since(began))) {
+			return
+		}
+		hasChanged := !slices.Equal(standbys, b.standbys())
+		standbys = b.standbys()
+		select {
+		case <-b.restored:
+			hasChanged = true
+		default:
+		}
+		if hasChanged && time.Until(until) < settleTime {
+			until = time.Now().Add(settleTime)
+		}
+		isDue = began.Before(until)
+	}
+}
+
+func (b *banEnforcer) standbys() (all []bool) {
+	for _, r := range b.roles {
+		all = append(all, r.isStandby.Load())
+	}
+	return all
+}
+
+func (b *banEnforcer) sweep() error {
+	connections := b.source.Full(b.services.latest())
+	inTable, tableErr := connections.KillInTable(func(c conn.Conn) bool {
+		s := connections.Service(c.Service)
+		return s != nil && s.Config.Bans(c.Client.Addr())
+	})
+	banned := map[conn.ID]bool{}
+	for _, c := range connections.Workers.Connections {
+		s := b.services.withKey(c.ServiceKey)
+		banned[c.ID] = s != nil && s.Config.Bans(c.Client.Addr())
+	}
+	inWorkers, workerErr := connections.KillInWorkers(func(id conn.ID) bool { return banned[id] })
+	if n := inTable + inWorkers; n > 0 {
+		b.log.Warn("reset the connections of clients that allow or deny refuses", "connections", n)
+	}
+	return errors.Join(tableErr, workerErr)
+}

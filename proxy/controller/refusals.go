@@ -1,0 +1,85 @@
+package controller
+
+import (
+	"slices"
+
+	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/intercept"
+	"sttcp/proxy/operator/status"
+	"sttcp/proxy/types/conn"
+)
+
+// synCounters is the part of intercept.Interceptor that refusalWatcher reads.
+type synCounters interface {
+	TakeRefused() ([]intercept.Refused, error)
+	TakeDropped() (map[string]bool, error)
+}
+
+// refusalWatcher tells the refusals by the services' access keys from the drops by the host's firewall. The data plane counts both as
+// not_admitted. One goroutine uses it.
+type refusalWatcher struct {
+	services serviceList
+	table    synCounters
+	refusals *status.RefusalLog
+	firewall *status.FirewallMonitor
+
+	previous datapath.Counters
+	early    uint64 // refusals that the table had counted at the last update, but the data plane had not
+}
+
+// start ignores what the previous daemon has reported. A service that has had clients counts as admitting them, because a reload must
+// not turn a stranger's SYN into an outage.
+func (w *refusalWatcher) start(counters datapath.Counters) {
+	w.noteAdmitted(counters)
+	w.previous = counters
+}
+
+func (w *refusalWatcher) noteAdmitted(counters datapath.Counters) {
+	for _, s := range w.services {
+		if counters.Services[s.ID].Connections > w.previous.Services[s.ID].Connections {
+			w.firewall.Admitted(s.Name)
+		}
+	}
+}
+
+// update compares the counters with those of the last call. The caller has just read them.
+func (w *refusalWatcher) update(counters datapath.Counters) error {
+	name := conn.DropReasonNames[conn.DropNotAdmitted]
+	notAdmitted := counters.Dropped[name] - w.previous.Dropped[name]
+	w.noteAdmitted(counters)
+	w.previous = counters
+
+	refused, err := w.table.TakeRefused()
+	var own uint64
+	for _, r := range refused {
+		w.refusals.Add(r.Service, r.Reason, r.Count, r.Client)
+		if slices.ContainsFunc(w.services, func(s *service) bool { return s.Name == r.Service && !s.Config.HasTermination() }) {
+			own += r.Count
+		}
+	}
+	explained := own + w.early
+	w.early = min(own, explained-min(explained, notAdmitted))
+	if notAdmitted > explained {
+		w.reportDrops()
+	}
+	return err
+}
+
+// reportDrops reports the services whose SYNs the host has dropped. Without the table, it may be any service of the data plane.
+func (w *refusalWatcher) reportDrops() {
+	dropped, err := w.table.TakeDropped()
+	if err != nil && slices.ContainsFunc(w.services, judgesSYNs) {
+		return // the table has just been removed, together with the count of its own refusals
+	}
+	var names []string
+	for _, s := range w.services {
+		if dropped[s.Name] || err != nil && !s.Config.HasTermination() {
+			names = append(names, s.Name)
+		}
+	}
+	if len(names) > 0 {
+		w.firewall.Dropped(names)
+	}
+}
+
+func judgesSYNs(s *service) bool { return s.Config.JudgesSYNs() }

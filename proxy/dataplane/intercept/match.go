@@ -1,0 +1,100 @@
+package intercept
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// This file contains the nftables expressions that look at a packet.
+
+// ipVersion contains what differs between the rules for IPv4 and IPv6.
+type ipVersion struct {
+	family         byte
+	suffix         string // of the names of sets
+	addressType    nftables.SetDatatype
+	offset, length uint32 // location of the destination address in the IP header, in bytes; the source address is right before it
+}
+
+var (
+	ip4        = ipVersion{family: unix.NFPROTO_IPV4, suffix: "4", addressType: nftables.TypeIPAddr, offset: 16, length: 4}
+	ip6        = ipVersion{family: unix.NFPROTO_IPV6, suffix: "6", addressType: nftables.TypeIP6Addr, offset: 24, length: 16}
+	ipVersions = []ipVersion{ip4, ip6}
+)
+
+func (v ipVersion) has(a netip.Addr) bool { return a.BitLen() == 8*int(v.length) }
+
+// Offsets in the TCP header, and TCP's flags (RFC 9293, section 3.1).
+const (
+	portOffset  = 2
+	flagsOffset = 13
+
+	flagFIN = 0x01
+	flagSYN = 0x02
+	flagRST = 0x04
+	flagACK = 0x10
+)
+
+func equals(data ...byte) expr.Any {
+	return &expr.Cmp{Op: expr.CmpOpEq, Register: unix.NFT_REG_1, Data: data}
+}
+
+func (v ipVersion) matchFamily() []expr.Any {
+	return []expr.Any{&expr.Meta{Key: expr.MetaKeyNFPROTO, Register: unix.NFT_REG_1}, equals(v.family)}
+}
+
+func matchTCP() []expr.Any {
+	return []expr.Any{&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: unix.NFT_REG_1}, equals(unix.IPPROTO_TCP)}
+}
+
+// matchFlags matches a TCP segment that has SYN, and no other flag of mask.
+func (v ipVersion) matchFlags(mask byte) []expr.Any {
+	const value = unix.NFT_REG_1
+	return slices.Concat(v.matchFamily(), matchTCP(), []expr.Any{
+		&expr.Payload{DestRegister: value, Base: expr.PayloadBaseTransportHeader, Offset: flagsOffset, Len: 1},
+		&expr.Bitwise{SourceRegister: value, DestRegister: value, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
+		equals(flagSYN),
+	})
+}
+
+func (v ipVersion) loadSource(register uint32) expr.Any {
+	return &expr.Payload{DestRegister: register, Base: expr.PayloadBaseNetworkHeader, Offset: v.offset - v.length, Len: v.length}
+}
+
+// loadDestination loads a key of destinationType, beginning at the first register.
+func (v ipVersion) loadDestination() []expr.Any {
+	afterAddress := unix.NFT_REG32_00 + v.length/4
+	return []expr.Any{
+		&expr.Payload{DestRegister: unix.NFT_REG_1, Base: expr.PayloadBaseNetworkHeader, Offset: v.offset, Len: v.length},
+		&expr.Payload{DestRegister: afterAddress, Base: expr.PayloadBaseTransportHeader, Offset: portOffset, Len: 2},
+	}
+}
+
+// destinationType is the type of a key with an address and a port, which is padded to 4 bytes.
+func (v ipVersion) destinationType() nftables.SetDatatype {
+	return nftables.MustConcatSetType(v.addressType, nftables.TypeInetService)
+}
+
+// elementsOf returns destinations as ranges of keys.
+func elementsOf(to []Destination) (out []nftables.SetElement) {
+	key := func(a netip.Addr, port uint16) []byte {
+		return slices.Concat(a.AsSlice(), binaryutil.BigEndian.PutUint16(port), []byte{0, 0})
+	}
+	for _, d := range to {
+		out = append(out, nftables.SetElement{Key: key(d.Address, d.Ports.First), KeyEnd: key(d.Address, d.Ports.Last)})
+	}
+	return out
+}
+
+// parseDestination returns the destination at the beginning of a key, and the bytes after it.
+func (v ipVersion) parseDestination(key []byte) (to netip.AddrPort, rest []byte) {
+	if len(key) < int(v.length)+4 { // another program has replaced the set
+		return netip.AddrPort{}, nil
+	}
+	address, _ := netip.AddrFromSlice(key[:v.length])
+	return netip.AddrPortFrom(address, binaryutil.BigEndian.Uint16(key[v.length:])), key[v.length+4:]
+}

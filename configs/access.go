@@ -83,6 +83,16 @@ func (s *Service) JudgesSYNs() bool {
 	return !s.AcceptsProxy() && (s.Access.MayRefuse() || s.MaxRatePerClient.Count > 0)
 }
 
+// GuardedPorts returns the ports of the services that the data plane must not serve without the verdict of the nftables table.
+func (c *Config) GuardedPorts() (ports []PortRange) {
+	for _, s := range c.Services() {
+		if s.JudgesSYNs() && !s.HasTermination() {
+			ports = append(ports, s.Ports...)
+		}
+	}
+	return ports
+}
+
 // Bans reports whether an open connection must end because of the lists. A connection in the name of a listed balancer is its health check.
 func (s *Service) Bans(client netip.Addr) bool {
 	isBalancer := slices.ContainsFunc(s.AcceptProxy, func(p netip.Prefix) bool { return p.Bits() > 0 && p.Contains(client) })

@@ -15,15 +15,15 @@ import (
 
 const (
 	// guardEvery is how often the daemon looks for its nftables table while a service depends on it. A reload of the host's firewall
-	// removes the table, and the data plane then admits everybody.
-	guardEvery = 20 * time.Millisecond
+	// removes the table, and the new clients of such a service then wait.
+	guardEvery = 50 * time.Millisecond
 	sweepEvery = 500 * time.Millisecond // the shortest interval between two sweeps
 	// settleTime is how long after a change a connection of a refused client may still appear, such as one that a takeover replicates late.
 	settleTime = 2 * time.Second
 )
 
-// banEnforcer resets the open connections of the clients that allow and deny refuse. Such connections date from before a reload, come from
-// a gateway with another configuration, or were opened while the nftables table was missing.
+// banEnforcer resets the open connections of the clients that allow and deny refuse. Such connections date from before a reload, or a
+// takeover has brought them from a gateway with other lists.
 type banEnforcer struct {
 	services serviceList // only the services whose lists may refuse a client
 	roles    []*shardRole
@@ -31,7 +31,6 @@ type banEnforcer struct {
 	log      *slog.Logger
 	// loginTime is how long a previous daemon's worker may take to admit a client that it has accepted.
 	loginTime time.Duration
-	restored  chan struct{} // see wake
 }
 
 // guardServices writes the services' access keys to the nftables table. It comes before the data plane learns of a new service, which
@@ -57,7 +56,7 @@ func (c *Controller) startBans() {
 	if len(listed) == 0 {
 		return
 	}
-	b := &banEnforcer{services: listed, roles: c.roles, source: c.source, log: c.log, restored: c.host.tableRestored}
+	b := &banEnforcer{services: listed, roles: c.roles, source: c.source, log: c.log}
 	if slices.ContainsFunc(listed, func(s *service) bool { return s.Config.HasTermination() }) {
 		b.loginTime = workerStartTime + c.cfg.Node.Worker.HandshakeTimeout + c.cfg.Node.Worker.LoginTimeout
 	}
@@ -73,7 +72,7 @@ func guardTable(ctx context.Context, h *hostNetwork) {
 	}
 }
 
-// run sweeps after the start and after each change, until ctx ends.
+// run sweeps after the start and after each takeover, until ctx ends.
 func (b *banEnforcer) run(ctx context.Context) {
 	until := time.Now().Add(settleTime + b.loginTime)
 	standbys := b.standbys()
@@ -89,11 +88,6 @@ func (b *banEnforcer) run(ctx context.Context) {
 		}
 		hasChanged := !slices.Equal(standbys, b.standbys())
 		standbys = b.standbys()
-		select {
-		case <-b.restored:
-			hasChanged = true
-		default:
-		}
 		if hasChanged && time.Until(until) < settleTime {
 			until = time.Now().Add(settleTime)
 		}

@@ -22,8 +22,6 @@ type hostNetwork struct {
 	loop        *loop
 	log         *slog.Logger
 
-	tableRestored chan struct{} // wakes the banEnforcer
-
 	readingRoutes sync.Mutex      // held while config.routes changes; guards resolved
 	resolved      *configs.Config // with the current addresses of its host names
 }
@@ -111,7 +109,6 @@ func (h *hostNetwork) restoreTable() error {
 	restored, err := h.interceptor.RestoreTable()
 	if restored {
 		h.log.Info("restored the nftables table", "table", "inet sttcp")
-		wake(h.tableRestored)
 	}
 	return err
 }

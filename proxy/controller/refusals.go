@@ -9,17 +9,11 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// synCounters is the part of intercept.Interceptor that refusalWatcher reads.
-type synCounters interface {
-	TakeRefused() ([]intercept.Refused, error)
-	TakeDropped() (map[string]bool, error)
-}
-
 // refusalWatcher tells the refusals by the services' access keys from the drops by the host's firewall. The data plane counts both as
 // not_admitted. One goroutine uses it.
 type refusalWatcher struct {
 	services serviceList
-	table    synCounters
+	table    *intercept.Interceptor
 	refusals *status.RefusalLog
 	firewall *status.FirewallMonitor
 
@@ -68,9 +62,6 @@ func (w *refusalWatcher) update(counters datapath.Counters) error {
 // reportDrops reports the services whose SYNs the host has dropped. Without the table, it may be any service of the data plane.
 func (w *refusalWatcher) reportDrops() {
 	dropped, err := w.table.TakeDropped()
-	if err != nil && slices.ContainsFunc(w.services, judgesSYNs) {
-		return // the table has just been removed, together with the count of its own refusals
-	}
 	var names []string
 	for _, s := range w.services {
 		if dropped[s.Name] || err != nil && !s.Config.HasTermination() {

@@ -9,17 +9,19 @@ import (
 	"time"
 
 	"github.com/google/nftables"
+	"github.com/google/nftables/binaryutil"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
 	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/types/conn"
 )
 
 // This file writes the chains that enforce allow, deny and maxrate_per_client. For IPv4 and a service "web", they are:
 //
 //	chain arrival      SYN  ip daddr . tcp dport @arrived4
-//	chain access       SYN  ip daddr . tcp dport @passed4
+//	chain access       SYN  ip daddr . tcp dport @passed4  meta priority set JUDGED
 //	                   SYN  ip daddr . tcp dport vmap @services4
 //	chain service-web  ip saddr @list4-1 goto denied
 //	                   ip saddr != @list4-2 goto denied
@@ -138,7 +140,7 @@ func (a accessRules) add(tx *transaction, comment []byte) {
 		// Unlike the TPROXY rule, this matches a SYN that also has FIN, because `steer` would admit it.
 		isSYN := slices.Concat(version.matchFlags(flagSYN|flagACK), version.loadDestination())
 		tx.addRule(arrival, nil, isSYN, lookUp(w.addCounters(arrivedSet, plain)))
-		tx.addRule(access, comment, isSYN, lookUp(w.addCounters(passedSet, plain)))
+		tx.addRule(access, comment, isSYN, lookUp(w.addCounters(passedSet, plain)), setJudged())
 		if len(guarded) > 0 {
 			tx.addRule(access, comment, isSYN, w.addDispatch(guarded))
 			w.addRefusals(guarded)
@@ -282,6 +284,14 @@ func lastOf(p netip.Prefix) netip.Addr {
 	}
 	last, _ := netip.AddrFromSlice(b)
 	return last
+}
+
+// setJudged tells the data plane that the table exists. It is not a firewall mark, because IPsec policies may depend on the mark.
+func setJudged() []expr.Any {
+	return []expr.Any{
+		&expr.Immediate{Register: unix.NFT_REG_1, Data: binaryutil.NativeEndian.PutUint32(conn.JudgedPriority)},
+		&expr.Meta{Key: expr.MetaKeyPRIORITY, SourceRegister: true, Register: unix.NFT_REG_1},
+	}
 }
 
 func lookUp(set *nftables.Set) []expr.Any {

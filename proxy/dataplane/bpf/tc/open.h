@@ -678,6 +678,18 @@ static __always_inline __u16 read_mss(struct __sk_buff *skb, __u32 end)
 	return 0;
 }
 
+/* The nftables table gives the SYNs that it has judged this skb->priority, which has no other effect on input. */
+const volatile __u32 judged_priority;
+/* A bit for each port at which the table may refuse a client. */
+const volatile __u8 guarded_ports[0x10000 / 8];
+
+/* has_evaded_table reports whether a SYN needs the verdict of the nftables table, but has not passed it. A reload of the host's
+ * firewall removes the table for a moment, which must not open a service to everybody. */
+static __always_inline bool has_evaded_table(const struct __sk_buff *skb, __u16 port)
+{
+	return guarded_ports[port / 8] >> port % 8 & 1 && skb->priority != judged_priority;
+}
+
 /* admit is the socket filter of the listening sockets for all services. It records SYNs and drops
  * them, so that the kernel does not answer them. */
 SEC("socket")
@@ -700,6 +712,8 @@ int admit(struct __sk_buff *skb)
 	}
 	if (bpf_skb_load_bytes(skb, 0, &syn.tuple.sport, 4) || bpf_skb_load_bytes(skb, 4, &syn.seq, 4) ||
 	    bpf_skb_load_bytes(skb, 13, &flags, 1) || (flags & (TCP_SYN | TCP_ACK)) != TCP_SYN)
+		return 0;
+	if (has_evaded_table(skb, bpf_ntohs(syn.tuple.dport)))
 		return 0;
 	syn.seq = bpf_ntohl(syn.seq);
 	bpf_skb_load_bytes(skb, 12, &offset, 1);

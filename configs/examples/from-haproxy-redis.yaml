@@ -3,8 +3,6 @@
 #
 # HAProxy settings that have no equivalent here:
 # balance first (only the writable server passes its check, so the choice does not matter).
-# The list of permitted networks goes into the host's firewall:
-#   nft add rule inet filter input tcp dport 6379 ip saddr != { 10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16 } reject
 node:
   name: g1
 virtual_ips:
@@ -15,6 +13,7 @@ virtual_ips:
         ports: [6379]
         protocol: redis                     # new clients wait while Sentinel promotes a replica
         legs: 1
+        allow: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16]
         maxconn: 2000
         idle_timeout: 1h                    # timeout tunnel
         health:                             # the steps of tcp-check become one request and one expression

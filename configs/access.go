@@ -93,12 +93,6 @@ func (c *Config) GuardedPorts() (ports []PortRange) {
 	return ports
 }
 
-// Bans reports whether an open connection must end because of the lists. A connection in the name of a listed balancer is its health check.
-func (s *Service) Bans(client netip.Addr) bool {
-	isBalancer := slices.ContainsFunc(s.AcceptProxy, func(p netip.Prefix) bool { return p.Bits() > 0 && p.Contains(client) })
-	return client.IsValid() && !isBalancer && !s.Access.Admits(client)
-}
-
 // AccessNote describes who may use the service. It is empty if everybody may.
 func (s *Service) AccessNote() string {
 	var parts []string

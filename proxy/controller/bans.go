@@ -33,36 +33,6 @@ type banEnforcer struct {
 	loginTime time.Duration
 }
 
-// guardServices writes the services' access keys to the nftables table. It comes before the data plane learns of a new service, which
-// would otherwise be open to everybody for a moment.
-func (c *Controller) guardServices() error {
-	if !slices.ContainsFunc(c.services, judgesSYNs) {
-		return nil
-	}
-	err := c.host.interceptor.SetServices(c.services.catalog())
-	if err != nil && !errors.Is(err, intercept.ErrUnguarded) {
-		c.log.Warn("TPROXY is not available; sk_lookup intercepts new connections", "error", err)
-		return nil
-	}
-	return err
-}
-
-// startBans starts the background work for the services' access keys.
-func (c *Controller) startBans() {
-	if slices.ContainsFunc(c.services, judgesSYNs) {
-		c.tasks.start(func(ctx context.Context) { guardTable(ctx, c.host) })
-	}
-	listed := c.services.where(func(s *service) bool { return s.Config.Access.MayRefuse() })
-	if len(listed) == 0 {
-		return
-	}
-	b := &banEnforcer{services: listed, roles: c.roles, source: c.source, log: c.log}
-	if slices.ContainsFunc(listed, func(s *service) bool { return s.Config.HasTermination() }) {
-		b.loginTime = workerStartTime + c.cfg.Node.Worker.HandshakeTimeout + c.cfg.Node.Worker.LoginTimeout
-	}
-	c.tasks.start(b.run)
-}
-
 // guardTable restores the nftables table soon after it was removed, until ctx ends.
 func guardTable(ctx context.Context, h *hostNetwork) {
 	for wait.Sleep(ctx, guardEvery) {
@@ -106,12 +76,12 @@ func (b *banEnforcer) sweep() error {
 	connections := b.source.Full(b.services.latest())
 	inTable, tableErr := connections.KillInTable(func(c conn.Conn) bool {
 		s := connections.Service(c.Service)
-		return s != nil && s.Config.Bans(c.Client.Addr())
+		return s != nil && !c.IsCheck && !s.Config.Access.Admits(c.Client.Addr())
 	})
 	banned := map[conn.ID]bool{}
 	for _, c := range connections.Workers.Connections {
 		s := b.services.withKey(c.ServiceKey)
-		banned[c.ID] = s != nil && s.Config.Bans(c.Client.Addr())
+		banned[c.ID] = s != nil && !s.Config.Access.Admits(c.Client.Addr())
 	}
 	inWorkers, workerErr := connections.KillInWorkers(func(id conn.ID) bool { return banned[id] })
 	if n := inTable + inWorkers; n > 0 {

@@ -12,6 +12,7 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/controller/observe"
 	"sttcp/proxy/dataplane/datapath"
+	"sttcp/proxy/dataplane/intercept"
 	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
@@ -187,6 +188,36 @@ func (c *Controller) Start() error {
 		c.plane.Maintain(ctx, c.joins.joiner, report)
 	})
 	return nil
+}
+
+// guardServices writes the services' access keys to the nftables table. It comes before the data plane learns of a new service, which
+// would otherwise be open to everybody for a moment.
+func (c *Controller) guardServices() error {
+	if !slices.ContainsFunc(c.services, judgesSYNs) {
+		return nil
+	}
+	err := c.host.interceptor.SetServices(c.services.catalog())
+	if err != nil && !errors.Is(err, intercept.ErrUnguarded) {
+		c.log.Warn("TPROXY is not available; sk_lookup intercepts new connections", "error", err)
+		return nil
+	}
+	return err
+}
+
+// startBans starts the background work for the services' access keys.
+func (c *Controller) startBans() {
+	if slices.ContainsFunc(c.services, judgesSYNs) {
+		c.tasks.start(func(ctx context.Context) { guardTable(ctx, c.host) })
+	}
+	listed := c.services.where(func(s *service) bool { return s.Config.Access.MayRefuse() })
+	if len(listed) == 0 {
+		return
+	}
+	b := &banEnforcer{services: listed, roles: c.roles, source: c.source, log: c.log}
+	if slices.ContainsFunc(listed, func(s *service) bool { return s.Config.HasTermination() }) {
+		b.loginTime = workerStartTime + c.cfg.Node.Worker.HandshakeTimeout + c.cfg.Node.Worker.LoginTimeout
+	}
+	c.tasks.start(b.run)
 }
 
 // groupOf returns the group that contains a service.

@@ -26,5 +26,5 @@
 //	barrier replication joins workerreports workers
 //	dataplanewriter removedservers publish logs staleregistry disconnects count conncloser batch group machine operations addressupdater statewriter
 //	paths routewatch handoverdrain shard
-//	host inspect reload remove check controller status wiring
+//	host refusals bans inspect reload remove check controller status wiring
 package controller

@@ -57,7 +57,7 @@ func (in *periodicChecker) startCounting(shortages *clientnet.Shortages) error {
 	}
 	in.drops = status.NewDropMonitor(in.log, counters.Dropped, status.Translations,
 		status.TakenPort, status.FullServers, status.FullService, status.FullClient, status.FullQueue, status.QueueTimeout)
-	in.refusals.start(counters)
+	in.refusals.follow(counters)
 	in.overflows = status.NewOverflowMonitor(shortages, counters)
 	return nil
 }

@@ -17,32 +17,27 @@ type refusalWatcher struct {
 	refusals *status.RefusalLog
 	firewall *status.FirewallMonitor
 
-	previous datapath.Counters
-	early    uint64 // refusals that the table had counted at the last update, but the data plane had not
+	traffic     map[uint16]datapath.Traffic // at the last update
+	notAdmitted uint64                      // the same
+	early       uint64                      // refusals that the table had counted at the last update, but the data plane had not
 }
 
-// start ignores what the previous daemon has reported. A service that has had clients counts as admitting them, because a reload must
-// not turn a stranger's SYN into an outage.
-func (w *refusalWatcher) start(counters datapath.Counters) {
-	w.noteAdmitted(counters)
-	w.previous = counters
-}
-
-func (w *refusalWatcher) noteAdmitted(counters datapath.Counters) {
+// follow reports the services that have accepted a connection since the last call, and returns the growth of not_admitted. At
+// the first call, every service that has had clients counts, because a reload must not turn a stranger's SYN into an outage.
+func (w *refusalWatcher) follow(counters datapath.Counters) (notAdmitted uint64) {
 	for _, s := range w.services {
-		if counters.Services[s.ID].Connections > w.previous.Services[s.ID].Connections {
+		if counters.Services[s.ID].Connections > w.traffic[s.ID].Connections {
 			w.firewall.Admitted(s.Name)
 		}
 	}
+	before := w.notAdmitted
+	w.traffic, w.notAdmitted = counters.Services, counters.Dropped[conn.DropReasonNames[conn.DropNotAdmitted]]
+	return w.notAdmitted - before
 }
 
 // update compares the counters with those of the last call. The caller has just read them.
 func (w *refusalWatcher) update(counters datapath.Counters) error {
-	name := conn.DropReasonNames[conn.DropNotAdmitted]
-	notAdmitted := counters.Dropped[name] - w.previous.Dropped[name]
-	w.noteAdmitted(counters)
-	w.previous = counters
-
+	notAdmitted := w.follow(counters)
 	refused, err := w.table.TakeRefused()
 	var own uint64
 	for _, r := range refused {

@@ -136,7 +136,6 @@ func TestBan(t *testing.T) {
 		waitRefused(w, k.name, "denied", 1)
 		w.GoesOn(talks[friend][i])
 	}
-	w.End(talks[friend]...)
 }
 
 func TestEmptyAllowFile(t *testing.T) {
@@ -194,4 +193,22 @@ func TestTableRemoved(t *testing.T) {
 	nft(w, "flush ruleset")
 	wantReset(w, "the stranger, after a reload of the firewall", ask(w, other, at(lab.VIP4, 7), ""))
 	w.Must(ask(w, friend, at(lab.VIP4, 7), ""))
+}
+
+// TestSpread checks the lists for SYNs that one gateway passes to another, and the sum of the refusals.
+func TestSpread(t *testing.T) {
+	t.Parallel()
+	spread := rig.Spread{Gateways: 2, Shards: 4}
+	w := world.WithHosts(t, lab.Options{Hosts: spread.Hosts()})
+	w.Serve(world.TestServer(7))
+	client := w.Lab.Host(world.ClientHost)
+	config := spread.Config(echo("allow", 7, fmt.Sprintf("allow: [%v]", client.Addr4())), echo("deny", 8, fmt.Sprintf("deny: [%v]", client.Addr4())))
+	w.Must(w.Start(w.Ctx, config))
+	w.Must(w.RouteShared(w.Gateways[0]))
+	const connections = 20
+	for range connections {
+		w.Must(ask(w, client, at(rig.Shared4, 7), ""))
+		wantReset(w, "a denied client", ask(w, client, at(rig.Shared4, 8), ""))
+	}
+	waitRefused(w, "deny", "denied", connections)
 }

@@ -57,8 +57,9 @@ type Service struct {
 	Turns order.Counts `json:"turns,omitzero"`
 	// Drifts is the number of SSH channels and FTP uploads after which a server may differ from the others, since the daemon started.
 	Drifts uint64 `json:"drifts,omitempty"`
-	// Refused is the number of new connections that allow, deny and maxrate_per_client have refused since the daemon started, by reason.
-	Refused map[string]uint64 `json:"refused"`
+	// Refused is the number of new connections that allow, deny and maxrate_per_client have refused since the daemon started. It
+	// has an entry for each clientnet.Refusal.
+	Refused map[string]uint64 `json:"refused,omitempty"`
 	// Ended is the number of closed connections since the daemon started, by reason.
 	Ended         map[string]uint64 `json:"ended"`
 	FailureCounts                   // summed over its servers

@@ -7,7 +7,6 @@ import (
 	"sttcp/cmd/admin"
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/status"
-	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/types/conn"
 	"sttcp/takeover/notify"
 )
@@ -400,8 +399,8 @@ func ended(st *admin.Status, add addSampleFunc) {
 
 func refused(st *admin.Status, add addSampleFunc) {
 	for _, s := range st.Services {
-		for _, reason := range clientnet.Refusals {
-			add(float64(s.Refused[string(reason)]), s.Name, string(reason))
+		for reason, n := range s.Refused {
+			add(float64(n), s.Name, reason)
 		}
 	}
 }

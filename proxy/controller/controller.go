@@ -12,7 +12,6 @@ import (
 	"sttcp/configs"
 	"sttcp/proxy/controller/observe"
 	"sttcp/proxy/dataplane/datapath"
-	"sttcp/proxy/dataplane/intercept"
 	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
@@ -89,7 +88,8 @@ const (
 
 // Intercept makes the data plane forward the services' connections.
 func (c *Controller) Intercept() error {
-	if err := c.guardServices(); err != nil {
+	// The table comes first, because a new service would otherwise be open to everybody for a moment.
+	if err := c.host.intercept(); err != nil {
 		return err
 	}
 	if err := c.loop.call(c.configurePlane); err != nil {
@@ -98,7 +98,6 @@ func (c *Controller) Intercept() error {
 	if err := c.plane.Steer(c.host.interceptor.Listeners(), c.host.interceptor.WorkerListeners()); err != nil {
 		return err
 	}
-	c.host.intercept()
 	if _, err := c.PrepareHost(); !errors.Is(err, datapath.ErrMoreInterfaces) { // the next calls attach them
 		return err
 	}
@@ -188,20 +187,6 @@ func (c *Controller) Start() error {
 		c.plane.Maintain(ctx, c.joins.joiner, report)
 	})
 	return nil
-}
-
-// guardServices writes the services' access keys to the nftables table. It comes before the data plane learns of a new service, which
-// would otherwise be open to everybody for a moment.
-func (c *Controller) guardServices() error {
-	if !slices.ContainsFunc(c.services, judgesSYNs) {
-		return nil
-	}
-	err := c.host.interceptor.SetServices(c.services.catalog())
-	if err != nil && !errors.Is(err, intercept.ErrUnguarded) {
-		c.log.Warn("TPROXY is not available; sk_lookup intercepts new connections", "error", err)
-		return nil
-	}
-	return err
 }
 
 // startBans starts the background work for the services' access keys.

@@ -62,7 +62,7 @@ func (h *hostNetwork) prepare() (missing []string, err error) {
 
 // follow makes the top-level services accept clients at the addresses of v, and no longer at others. Open connections continue.
 func (h *hostNetwork) follow(v *configs.VirtualIP) error {
-	return h.loop.call(func() error { // in the loop, so that it cannot undo Stop
+	err := h.loop.call(func() error { // in the loop, so that it cannot undo Stop
 		if h.config.isStopping {
 			return nil
 		}
@@ -73,19 +73,23 @@ func (h *hostNetwork) follow(v *configs.VirtualIP) error {
 				i++
 			}
 		}
-		if err := h.config.setServices(); err != nil {
-			return err
-		}
-		h.intercept()
-		return nil
+		return h.config.setServices()
 	})
+	if err != nil {
+		return err
+	}
+	return h.intercept()
 }
 
-// intercept writes the services' destinations to the nftables table.
-func (h *hostNetwork) intercept() {
-	if err := h.interceptor.SetServices(catalog.Group(h.config.services).Latest()); err != nil {
+// intercept writes the services' destinations and access keys to the nftables table. Large lists take a second, so it must not
+// run in the loop.
+func (h *hostNetwork) intercept() error {
+	err := h.interceptor.SetServices(catalog.Group(h.config.services).Latest())
+	if err != nil && !errors.Is(err, intercept.ErrUnguarded) {
 		h.log.Warn("TPROXY is not available; sk_lookup intercepts new connections", "error", err)
+		return nil
 	}
+	return err
 }
 
 // reroute looks up the routes to the servers' new addresses and then calls move in the loop.

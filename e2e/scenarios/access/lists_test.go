@@ -68,6 +68,17 @@ func TestLists(t *testing.T) {
 	}
 }
 
+// TestListsFollowAddresses gives the host a further address while the gateway runs.
+func TestListsFollowAddresses(t *testing.T) {
+	t.Parallel()
+	w, friend, other := newWorld(t)
+	w.MustStart(rig.Config{AtHost: true, Services: []rig.Service{echo("allow", 7001, fmt.Sprintf("allow: [%q]", friend.Addr4()))}})
+	w.Must(w.Gateway.Host.IP("address add %v dev eth0", lab.VIP4))
+	w.Until("the service at the new address", func() error { return ask(w, friend, at(lab.VIP4, 7001), "") })
+	wantReset(w, "the stranger", ask(w, other, at(lab.VIP4, 7001), ""))
+	waitRefused(w, "allow", "denied", 1)
+}
+
 // withoutTransfers is an FTP client on any host. A world.FTPDialog opens its data connections from the standard client.
 type withoutTransfers struct{ world.FTPDialog }
 

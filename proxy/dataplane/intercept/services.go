@@ -8,6 +8,7 @@ import (
 
 // SetServices steers the services' SYNs to the listening sockets with TPROXY; see SetDestinations for errors. It also notes which of them
 // need policy routing, for RestoreRouting. The table also enforces the services' access keys, unless the error is ErrUnguarded.
+// After Withdraw, it does nothing.
 func (in *Interceptor) SetServices(services []*catalog.Service) error {
 	var virtual, routed []Destination
 	var judged []serviceAccess
@@ -32,8 +33,11 @@ func (in *Interceptor) SetServices(services []*catalog.Service) error {
 		}
 	}
 	in.mu.Lock()
+	defer in.mu.Unlock()
+	if in.isWithdrawn {
+		return nil
+	}
 	in.routed = routed
-	in.mu.Unlock()
 	return in.setTable(virtual, routed, newAccessRules(judged))
 }
 

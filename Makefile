@@ -40,7 +40,7 @@ install: build ## installs the program, its manual and its systemd units below P
 
 # A release contains Go's standard library, so it is built with this version, whichever is installed. Go downloads it if necessary.
 # Raise it when `make vulncheck` names the standard library.
-RELEASE_GO ?= go1.26.12
+RELEASE_GO ?= go1.27.5
 release vulncheck: export GOTOOLCHAIN = $(RELEASE_GO)
 
 # Builds the packages, an SBOM for each architecture, and their checksums into dist.
@@ -93,7 +93,7 @@ vet:
 	$(COMPILE) tool staticcheck ./...
 
 # golangci-lint takes minutes to compile, so `make check` only runs vet.
-GOLANGCI_LINT := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.15.0
+GOLANGCI_LINT := github.com/golangci/golangci-lint/v2/cmd/golangci-lint@v2.16.0
 C_FILES = $(shell git ls-files '*.c' '*.h')
 lint:
 	$(INSTALL) clang-format $(CGO_PACKAGES)

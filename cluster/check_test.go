@@ -8,11 +8,11 @@ import (
 	"net/netip"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sttcp/cluster/election"
 	"sttcp/configs"
-	"sttcp/e2e/harness/fakeclock"
 )
 
 func (standby) RemoveNeighbours() {}
@@ -20,7 +20,7 @@ func (standby) RemoveNeighbours() {}
 // TestChecksShareServers counts the connections of one round of checks, in which no virtual IP replies. Only those virtual IPs
 // may count that as silence whose own server has replied.
 func TestChecksShareServers(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const vips = 100
 		dead, first, second := netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.0.2"), netip.MustParseAddr("10.0.0.3")
 		cfg := &configs.Config{
@@ -113,7 +113,7 @@ func TestTakeoverWithoutNames(t *testing.T) {
 		{"g2", []string{"g1", "g2"}, true, true},
 		{"g1", []string{"g1", "g2", "g3"}, true, false},
 	} {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			e := newStandby(t, c.name, c.voters...)
 			e.m.awaitsNames = func() bool { return true }
 			onlyServer := e.m.ask
@@ -137,7 +137,7 @@ func TestTakeoverWithoutNames(t *testing.T) {
 // the virtual IP: its holder may have lost the voters, and must then be replaced quickly.
 func TestServicePortIsSignOfLife(t *testing.T) {
 	for _, isStateful := range []bool{false, true} {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			e := newStandby(t, "g1", "g1", "g2")
 			e.cfg.Services = append(e.cfg.Services, configs.Service{Ports: []configs.PortRange{{First: 81, Last: 81}}, Stateful: isStateful})
 			e.m.askService = func(_ context.Context, addr netip.AddrPort) bool { return addr.String() == "10.0.0.100:81" }

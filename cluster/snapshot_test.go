@@ -158,7 +158,7 @@ func TestSmallTableIsNotInSync(t *testing.T) {
 		update   *link.Update
 		isSynced bool
 	}{
-		{statesUpdate(role.ShardReport{Advertisement: election.Advertisement{Active: true, Term: 3, Eligibility: election.Eligible}}), false},
+		{statesUpdate(role.ShardReport{Active: true, Term: 3, Eligibility: election.Eligible}), false},
 		{end, true},
 		{&link.Update{Kind: &link.Update_Connections{Connections: replica.Append(nil, &replica.Batch{})}}, false},
 		{end, false},

@@ -177,7 +177,7 @@ func connectPair(t *testing.T, prepare func(g1, g2 *fixture)) (g1, g2 *fixture) 
 	g1.nodeUp(membership.Node{Name: "g2", Role: configs.RoleGateway, Link: link2})
 	g2.nodeUp(membership.Node{Name: "g1", Role: configs.RoleGateway, Link: link1})
 	for _, p := range []*fixture{g1, g2} {
-		p.mu.change(func() { p.peers["w1"] = &peer{Node: membership.Node{Name: "w1", Role: configs.RoleWitness}} })
+		p.mu.change(func() { p.peers["w1"] = &peer{Name: "w1", Role: configs.RoleWitness} })
 		p.running.Go(p.sendUpdates)
 		p.running.Go(p.renewSyncPromises)
 		p.running.Go(p.elections[0].run)
@@ -232,7 +232,7 @@ func TestSyncPromiseFollowsChanges(t *testing.T) {
 
 func TestSyncPromiseWaitsForSnapshot(t *testing.T) {
 	h := newLinkHandler(t)
-	h.peers["g2"] = &peer{Node: membership.Node{Name: "g2", Role: configs.RoleGateway}}
+	h.peers["g2"] = &peer{Name: "g2", Role: configs.RoleGateway}
 	stream := &link.Sender[link.Update]{Node: "g2"}
 	h.SenderOpened(stream)
 	h.giveSyncPromise("g2", &link.SyncPromiseRequest{AskedAt: 1})
@@ -352,9 +352,9 @@ func TestSyncPromiseAfterNewStream(t *testing.T) {
 func TestNoSyncPromiseDuringOverlap(t *testing.T) {
 	_, g2 := connectPair(t, nil)
 	eventually(t, "a pledge", g2.holdsSyncPromise)
-	g2.mu.change(func() { g2.peers["g3"] = &peer{Node: membership.Node{Name: "g3", Role: configs.RoleGateway}} })
+	g2.mu.change(func() { g2.peers["g3"] = &peer{Name: "g3", Role: configs.RoleGateway} })
 	g2.ReceiverOpened("g3")
-	if err := g2.HandleUpdate("g3", statesUpdate(role.ShardReport{Advertisement: election.Advertisement{Active: true, Term: 2}, Serving: true})); err != nil {
+	if err := g2.HandleUpdate("g3", statesUpdate(role.ShardReport{Active: true, Term: 2, Serving: true})); err != nil {
 		t.Fatal(err)
 	}
 	if time.Sleep(g2.syncPromiseLength() / 2); g2.holdsSyncPromise() {

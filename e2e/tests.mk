@@ -237,7 +237,7 @@ test-generated:
 	$(INSTALL) $(BPF_PACKAGES)
 	@have=$$(clang -dumpversion); [ "$$have" = $(CLANG_VERSION) ] || { \
 	  echo "SKIPPED test-generated: clang is version $$have, but $(CLANG_VERSION) has compiled the committed data plane, and other versions emit other bytes."; \
-	  echo "After a change in proxy/dataplane/bpf, run make generate on Debian 12, for example in the container golang:1.26-bookworm."; \
+	  echo "After a change in proxy/dataplane/bpf, run make generate on Debian 12, for example in the container golang:1.27-bookworm."; \
 	  echo "To move the project to $$have: change CLANG_VERSION in e2e/tests.mk, and run make generate test-kernels."; exit 0; }; \
 	was=$$(sha256sum $(made)); $(COMPILE) generate ./... || exit 1; \
 	[ "$$was" = "$$(sha256sum $(made))" ] || { echo "go generate changes what is committed"; exit 1; }

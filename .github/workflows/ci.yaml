@@ -26,7 +26,7 @@ jobs:
         run: |
           docker run --rm --init --privileged --env CI \
             --volume "$PWD:/src" --workdir /src --volume /lib/modules:/lib/modules:ro \
-            golang:1.26-${{ matrix.debian }} sh -c 'git config --global safe.directory /src && .ci/run'
+            golang:1.27-${{ matrix.debian }} sh -c 'git config --global safe.directory /src && .ci/run'
 
   vulncheck:
     runs-on: ubuntu-24.04
@@ -35,7 +35,7 @@ jobs:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - uses: actions/setup-go@v5
-        with: {go-version: "1.26", check-latest: true}
+        with: {go-version: "1.27", check-latest: true}
       - run: make vulncheck
 
   release:
@@ -47,7 +47,7 @@ jobs:
       - uses: actions/checkout@v4
         with: {persist-credentials: false}
       - uses: actions/setup-go@v5
-        with: {go-version: "1.26", check-latest: true}
+        with: {go-version: "1.27", check-latest: true}
       - name: Build the packages and the image
         run: |
           version=${GITHUB_REF_NAME#v}

@@ -5,15 +5,13 @@ import (
 	"slices"
 	"testing"
 	"time"
-
-	"sttcp/cluster/election"
 )
 
 var began = time.Unix(1000, 0)
 
 // newStateless returns the machine of g1 for a shard without a lease.
 func newStateless(left InheritedState) *StateMachine {
-	return New(Config{Config: election.Config{Self: "g1", Gateways: []string{"g1", "g2"}, Heartbeat: heartbeat, Timeout: leaseTime}}, left, began)
+	return New(Config{Self: "g1", Gateways: []string{"g1", "g2"}, Heartbeat: heartbeat, Timeout: leaseTime}, left, began)
 }
 
 func wantEffects(t *testing.T, m *StateMachine, now time.Time, want ...Effect) {
@@ -40,7 +38,7 @@ func TestHandover(t *testing.T) {
 	drained, batch := []byte("drained"), []byte("connections")
 	begin := func() *StateMachine {
 		m := newStateless(InheritedState{})
-		m.SetPeerReport(began, "g2", ShardReport{Advertisement: election.Advertisement{Active: true, Term: 3, Successor: "g1"}, Serving: true, Decisions: drained})
+		m.SetPeerReport(began, "g2", ShardReport{Active: true, Term: 3, Successor: "g1", Serving: true, Decisions: drained})
 		wantEffects(t, m, began, SaveTerm{4}, ApplyDecisions{drained}, RequestHandover{"g2", 4})
 		m.AddHandoverPart(4, batch)
 		return m
@@ -62,7 +60,7 @@ func TestInheritedIsolation(t *testing.T) {
 // A predecessor withdraws its successor's name before it relinquishes the address. The overlap still counts as planned, once.
 func TestPeerPhases(t *testing.T) {
 	serves, hasRelinquished := ShardReport{Serving: true}, ShardReport{HasJustServed: true}
-	handsOver := ShardReport{Advertisement: election.Advertisement{Successor: "g1"}, Serving: true}
+	handsOver := ShardReport{Successor: "g1", Serving: true}
 	for name, c := range map[string]struct {
 		states []ShardReport
 		phases []peerAddressState // the phase before each relinquishment

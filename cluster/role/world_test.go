@@ -142,7 +142,7 @@ func newWorld(seed uint64) *world {
 	for i, name := range w.names {
 		w.hosts = append(w.hosts, &host{
 			name: name, index: i, isWitness: name[0] == 'w', speed: 0.97 + 0.06*w.Float64(), boot: time.Unix(1+w.Int64N(1e6), 0),
-			file: files[0], kernel: kernel{terms: map[string]uint64{}},
+			file: files[0], terms: map[string]uint64{},
 		})
 	}
 	return w
@@ -204,8 +204,8 @@ func (w *world) start(h *host) {
 			left.Lifetime = Unlimited
 		}
 		m := New(Config{
-			Config: election.Config{Self: h.name, Gateways: w.names, NeedsLease: true, Heartbeat: heartbeat, Timeout: leaseTime},
-			Lease:  lease.Config{Node: h.name, Daemon: lease.DaemonID(w.Uint32()), Shard: c.name, Scope: c.scope(), Voters: w.names, Merge: merge},
+			Self: h.name, Gateways: w.names, NeedsLease: true, Heartbeat: heartbeat, Timeout: leaseTime,
+			Lease: lease.Config{Node: h.name, Daemon: lease.DaemonID(w.Uint32()), Shard: c.name, Scope: c.scope(), Voters: w.names, Merge: merge},
 		}, left, now)
 		for _, other := range w.hosts {
 			m.SetWitness(other.name, other.isWitness)

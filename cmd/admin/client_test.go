@@ -36,7 +36,7 @@ func TestClientRoundTrip(t *testing.T) {
 	if _, err := c.Operate(ctx, OperationRequest{Name: "web", Op: servers.FreezeService}, nil); err != nil || !f.frozen {
 		t.Errorf("freeze: %v, frozen %t", err, f.frozen)
 	}
-	if n, err := c.Kill(ctx, KillRequest{ConnFilter: ConnFilter{Server: "web/s2"}}); err != nil || n != 1 || !slices.Contains(f.calls, "kill [8]") {
+	if n, err := c.Kill(ctx, KillRequest{Server: "web/s2"}); err != nil || n != 1 || !slices.Contains(f.calls, "kill [8]") {
 		t.Errorf("kill: %d connections, %v; %q", n, err, f.calls)
 	}
 	_, err = c.Operate(ctx, OperationRequest{Name: "s1", Op: servers.ReadyServer}, nil)

@@ -32,7 +32,7 @@ make_images() {
 	docker tag nginx:stable curlimages/curl
 	mkdir /run/golang
 	cp bin/sttcp /run/golang
-	docker build -q -t golang:1.26 -f - /run/golang <<-END
+	docker build -q -t golang:1.27 -f - /run/golang <<-END
 		FROM nginx:stable
 		RUN ln -s /bin/true /bin/go
 		COPY sttcp /sttcp

@@ -1,7 +1,7 @@
 // The modules of cyclonedx-gomod, which writes the SBOM. They are listed apart from go.mod, because the gateway needs none of them.
 module sttcp
 
-go 1.26
+go 1.27.0
 
 tool github.com/CycloneDX/cyclonedx-gomod/cmd/cyclonedx-gomod
 

@@ -44,7 +44,7 @@ type world struct {
 func startWorld(t *testing.T, shared *sharedFiles, f file) *world {
 	t.Helper()
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard(append([]string{"client"}, serverHosts...)...)})
-	w := &world{T: labtest.Limit(t, rowLimit), Scene: rig.Scene{Lab: l}, shared: shared, file: f}
+	w := &world{T: labtest.Limit(t, rowLimit), Lab: l, shared: shared, file: f}
 	w.Ctx, w.cancel = context.WithCancel(w.Ctx)
 	w.Must(l.Host("client").IP("route add 10.7.0.0/24 via %v", lab.VIP4))
 	w.startServers()

@@ -35,7 +35,7 @@ type cluster struct {
 func newCluster(t *testing.T, s store) *cluster {
 	nodes := []string{"g1", "g2", witnessHost}
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard(append(nodes, clientHost, "router", "s1", "s2")...)})
-	c := &cluster{T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, store: s, servers: []*lab.Host{l.Host("s1"), l.Host("s2")}}
+	c := &cluster{T: labtest.T{T: t, Ctx: t.Context()}, Lab: l, store: s, servers: []*lab.Host{l.Host("s1"), l.Host("s2")}}
 	c.StartPrograms = c.restart
 	for _, h := range c.servers {
 		c.Must(c.restart(c.Ctx, h))

@@ -125,7 +125,7 @@ func (f ftp) dump() (string, error) {
 		return "", err
 	}
 	var words []string
-	for _, name := range strings.Fields(names) {
+	for name := range strings.FieldsSeq(names) {
 		value, err := f.download("RETR " + name)
 		if err != nil {
 			return "", err

@@ -122,7 +122,7 @@ type operator struct {
 func newOperator(t *testing.T, s subject, voters []string, spread *rig.Spread) *operator {
 	l := labtest.New(t, lab.Options{Hosts: lab.Standard("g1", "g2", "g3", witnessHost, clientHost, "router", "s1", "s2", "s3")})
 	o := &operator{
-		T: labtest.T{T: t, Ctx: t.Context()}, Scene: rig.Scene{Lab: l}, subject: s, random: labtest.Rand(t), voters: voters, clientResults: newClientResults(),
+		T: labtest.T{T: t, Ctx: t.Context()}, Lab: l, subject: s, random: labtest.Rand(t), voters: voters, clientResults: newClientResults(),
 		service: "app", hosts: []*lab.Host{l.Host("s1"), l.Host("s2")}, names: map[string]string{"s1": "a", "s2": "b", "s3": "c"},
 		programs: map[*lab.Host]*lab.Process{}, away: map[*lab.Host]rig.Repair{}, writable: l.Host("s1"), counts: map[string]int{},
 		spread: spread, lostDisk: map[*lab.Host]bool{}, resyncs: map[*rig.Gateway]*lab.Process{},

@@ -133,7 +133,7 @@ type stage struct {
 }
 
 func newStage(ctx context.Context, l *lab.Lab, client string) *stage {
-	return &stage{ctx: ctx, Scene: rig.Scene{Lab: l}, client: l.Host(client), servers: map[string]*lab.Process{}}
+	return &stage{ctx: ctx, Lab: l, client: l.Host(client), servers: map[string]*lab.Process{}}
 }
 
 func (s *stage) start() error {

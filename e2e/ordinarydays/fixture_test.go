@@ -52,7 +52,7 @@ type fixture struct {
 
 // play runs a trial in a new lab.
 func play(t *testing.T, tr trial) *record {
-	s := &fixture{record: record{trial: tr, isStrict: labtest.Timing(), hasPatientTimers: rig.HasPatientTimers()}}
+	s := &fixture{trial: tr, isStrict: labtest.Timing(), hasPatientTimers: rig.HasPatientTimers()}
 	s.build(t)
 	oldLines := s.logLines()
 	s.clock = newClock()

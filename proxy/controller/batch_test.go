@@ -4,9 +4,9 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/conn"
 )
@@ -24,7 +24,7 @@ func manyServices(count int) string {
 
 // TestDeathOfManyServices reports a machine as down for one service after the other. The group must not decide for each of them.
 func TestDeathOfManyServices(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const count = 200
 		p, k := newFakeWith(t, manyServices(count), t.TempDir())
 		defer p.finish(t)
@@ -58,7 +58,7 @@ func TestDeathOfManyServices(t *testing.T) {
 
 // TestDetachWritesBatch checks that the next daemon knows the results for which the group had not decided yet.
 func TestDetachWritesBatch(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _ := newFakeWith(t, manyServices(20), t.TempDir())
 		if err := p.stateWriter.write(); err != nil {
 			t.Fatal(err)

@@ -11,9 +11,9 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/operator/status"
@@ -230,7 +230,7 @@ func TestStateful(t *testing.T) {
 // answer passes a view with each server's first response to the daemon, as the data plane does.
 func answer(p *Controller, service int, state conn.ProofState, a, b string) {
 	const first = 100
-	v := conn.CompareEvent{ID: conn.ID{Slot: 7, Generation: 3}, Service: p.services[service].ID, FirstResponse: first, EqualTo: first, Seq: first, ContiguousEnd: [2]uint32{first, first}, Proving: true}
+	v := conn.CompareEvent{Slot: 7, Generation: 3, Service: p.services[service].ID, FirstResponse: first, EqualTo: first, Seq: first, ContiguousEnd: [2]uint32{first, first}, Proving: true}
 	v.From, v.FirstRequest, v.Data = conn.Client, first, []byte("GET / HTTP/1.1\r\n\r\n")
 	p.observer.OnCompare(&v)
 	v.Delivered, v.Releasable = first+uint32(len(a)), first+uint32(len(a))
@@ -341,7 +341,7 @@ func TestLeaseEndsDuringWrite(t *testing.T) {
 
 // TestPrimaryChangesMakeOneLine lets a group's primary go back and forth, as when the checks of many services fail in turn.
 func TestPrimaryChangesMakeOneLine(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _ := newFake(t, t.TempDir())
 		defer p.finish(t)
 		var log strings.Builder

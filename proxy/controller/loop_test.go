@@ -9,7 +9,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/operator/ops"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/conn"
@@ -18,7 +17,7 @@ import (
 // The tests of this file run in a bubble of synctest, which fails at once if all goroutines wait for each other.
 
 func TestLeasePathDoesNotWaitForTheLoop(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _ := newFake(t, t.TempDir())
 		defer p.finish(t)
 		release := make(chan struct{})
@@ -45,7 +44,7 @@ func (fakeElection) Active() string                 { return "" }
 func (e fakeElection) Wake()                        { e.wake() }
 
 func TestStatusDoesNotWaitForTheLoop(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _ := newFake(t, t.TempDir())
 		defer p.finish(t)
 		blocked := make(chan struct{})
@@ -60,7 +59,7 @@ func TestStatusDoesNotWaitForTheLoop(t *testing.T) {
 
 // The published state of an idle service must change when its last difference no longer counts.
 func TestDifferencesExpire(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _ := newFake(t, t.TempDir())
 		defer p.finish(t)
 		for _, isProtected := range []bool{false, false, true} {
@@ -77,7 +76,7 @@ func TestDifferencesExpire(t *testing.T) {
 
 // A sweep asks the loop for the state. Close waits for the sweep, so the sweep must not wait for Close.
 func TestEndOfLoopDoesNotWaitForItsCallers(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		l := newLoop()
 		l.start(l.run)
 		l.start(func(ctx context.Context) {
@@ -111,7 +110,7 @@ func newLeader(t *testing.T) (p *Controller, k *fakeKernel, finishWrite func()) 
 }
 
 func TestLoopDoesNotWaitForVoters(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
 		defer finishWrite()
@@ -124,7 +123,7 @@ func TestLoopDoesNotWaitForVoters(t *testing.T) {
 
 // The next holder of the lease continues from what the voters have, so a command must not succeed before they have it.
 func TestCommandAwaitsTheVoters(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
 		done := make(chan error)
@@ -145,7 +144,7 @@ func TestCommandAwaitsTheVoters(t *testing.T) {
 
 // A command right after a reload or takeover meets the write of the first decisions.
 func TestCommandAwaitsEarlierDecision(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
 		done := make(chan error)
@@ -164,7 +163,7 @@ func TestCommandAwaitsEarlierDecision(t *testing.T) {
 // The decisions of a new lease can have the same number as those of the former one. They must not count as stored
 // when the write of the former ones ends.
 func TestWriteOfPrevLeaseDoesNotCount(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, _, finishWrite := newLeader(t)
 		defer p.finish(t)
 		if err := errors.Join(p.Shard("front").SetLease(0), p.Shard("front").Lead(2, nil, true)); err != nil {
@@ -191,7 +190,7 @@ func (k pausedKernel) Table() string {
 // A standby's write can still be in progress when it gets the lease. It must not give the voters the standby's decisions,
 // because those of the voters may be newer.
 func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, k := newFake(t, t.TempDir())
 		defer p.finish(t)
 		p.addCluster()
@@ -215,7 +214,7 @@ func TestVotersDoNotGetDecisionsOfStandby(t *testing.T) {
 
 // The observer handles the data plane's last events while Detach waits for it. The next daemon must know what follows from them.
 func TestDetachWritesLastDecisions(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		dir := t.TempDir()
 		p, k := newFake(t, dir)
 		p.tasks.start(p.stateWriter.run)

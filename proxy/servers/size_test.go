@@ -65,7 +65,7 @@ func largestGroups() (groups []Decisions) {
 		s.Destinations = append(s.Destinations, address)
 	}
 	for range configs.MaxServers / configs.MaxServices {
-		s.Servers = append(s.Servers, catalog.Server{Server: configs.Server{Host: strings.Repeat("h", 253), Address: address}})
+		s.Servers = append(s.Servers, catalog.Server{Host: strings.Repeat("h", 253), Address: address})
 	}
 	for range configs.MaxServices {
 		groups = append(groups, Largest(catalog.Group{s}, []string{"g1"}))

@@ -278,7 +278,7 @@ func (a Addr) message(index int) []nl.NetlinkRequestData {
 // add is netlink.AddrAdd with a protocol number, which that function does not support. The kernel removes the
 // address after the given number of seconds (math.MaxUint32: never).
 func add(link netlink.Link, a Addr, seconds uint32, flag int) error {
-	life := nl.IfaCacheInfo{IfaCacheinfo: unix.IfaCacheinfo{Valid: seconds, Prefered: seconds}}
+	life := nl.IfaCacheInfo{Valid: seconds, Prefered: seconds}
 	if a.IP().Is6() {
 		life.Prefered = 0
 	}

@@ -9,9 +9,9 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/takeover/statefile"
 )
 
@@ -79,7 +79,7 @@ func TestFileOfLaterBuild(t *testing.T) {
 
 // TestKilledDaemon checks that a client gets all events of the next daemon, although it has read others with their numbers.
 func TestKilledDaemon(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		path, atKill := filepath.Join(t.TempDir(), "events"), t.TempDir()
 		first := start(t, path)
 		defer first.mustStop(t)

@@ -1,3 +1,4 @@
+// Package fakeclock simulates steps of the wall clock, and reboots, in encoded state.
 package fakeclock
 
 import (

@@ -144,7 +144,7 @@ func (l *Lab) AddEmptyHost(name string) (*Host, error) {
 
 // addNamespace makes a host without interfaces.
 func (l *Lab) addNamespace(name string) (*Host, error) {
-	h := &Host{Spec: Spec{Name: name}, Namespace: filepath.Base(l.Dir) + "-" + name, Lab: l}
+	h := &Host{Name: name, Namespace: filepath.Base(l.Dir) + "-" + name, Lab: l}
 	if out, err := exec.Command("ip", "netns", "add", h.Namespace).CombinedOutput(); err != nil {
 		return nil, fmt.Errorf("add namespace: %w: %s", err, out)
 	}

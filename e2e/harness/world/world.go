@@ -40,7 +40,7 @@ const ClientHost = "rc"
 func New(t *testing.T, opt lab.Options, more ...string) *World {
 	t.Helper()
 	// STTCP_LAB=no-offload,cubic (or one of them) changes the lab of all scenarios.
-	for _, want := range strings.Split(os.Getenv("STTCP_LAB"), ",") {
+	for want := range strings.SplitSeq(os.Getenv("STTCP_LAB"), ",") {
 		switch want {
 		case "no-offload":
 			opt.NoOffloads = true

@@ -38,13 +38,13 @@ type lineTrial struct {
 }
 
 var lineTrials = []lineTrial{
-	{trial: trial{name: "one leg, equal files", short: 12, full: 200}, legs: 1, atOnce: 40},
-	{trial: trial{name: "two legs, equal files", short: 6, full: 200}, legs: 2, atOnce: 40},
-	{trial: trial{name: "one leg, different files", differ: true, short: 6, full: 200}, legs: 1, atOnce: 40},
-	{trial: trial{name: "two legs, different files", differ: true, full: 200}, legs: 2, atOnce: 40},
+	{name: "one leg, equal files", short: 12, full: 200, legs: 1, atOnce: 40},
+	{name: "two legs, equal files", short: 6, full: 200, legs: 2, atOnce: 40},
+	{name: "one leg, different files", differ: true, short: 6, full: 200, legs: 1, atOnce: 40},
+	{name: "two legs, different files", differ: true, full: 200, legs: 2, atOnce: 40},
 	// A capture has room for the frames of only a few downloads.
-	{trial: trial{name: "one leg, lossy servers", full: 50}, legs: 1, serverLoss: 2, atOnce: 10},
-	{trial: trial{name: "two legs, lossy servers", full: 50}, legs: 2, serverLoss: 2, atOnce: 10},
+	{name: "one leg, lossy servers", full: 50, legs: 1, serverLoss: 2, atOnce: 10},
+	{name: "two legs, lossy servers", full: 50, legs: 2, serverLoss: 2, atOnce: 10},
 }
 
 // TestDownloadsOnBadLines kills or cuts off the primary of downloads on slow, lossy and delayed lines, with and without TLS. A

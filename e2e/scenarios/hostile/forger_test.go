@@ -118,7 +118,7 @@ const firstTimestamp = 1 << 20
 
 // segment returns an ordinary ACK at the beginning of both streams.
 func (c forgedConn) segment() segment {
-	s := segment{TCP: layers.TCP{SrcPort: c.port, DstPort: c.service, Seq: c.first, Ack: c.expected, ACK: true, Window: 60_000}, ttl: usualTTL}
+	s := segment{SrcPort: c.port, DstPort: c.service, Seq: c.first, Ack: c.expected, ACK: true, Window: 60_000, ttl: usualTTL}
 	s.stamp(firstTimestamp)
 	return s
 }

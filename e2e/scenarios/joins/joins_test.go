@@ -198,7 +198,7 @@ type webClient struct {
 func newWebClient(t *testing.T, keys string, hosts ...string) (*world.World, *webClient) {
 	t.Helper()
 	w := world.New(t, lab.Options{}, slices.DeleteFunc(slices.Clone(hosts), func(h string) bool { return h == "s1" || h == "s2" })...)
-	c := &webClient{WebDialog: world.WebDialog{Address: lab.VIP4}, w: w}
+	c := &webClient{Address: lab.VIP4, w: w}
 	for _, host := range hosts {
 		w.ServeOn(host, c.Serve)
 	}

@@ -141,7 +141,7 @@ func TestSourceHasOneServer(t *testing.T) {
 	t.Parallel()
 	hosts := []string{"s1", "s2", "s3", "s4"}
 	w := world.New(t, lab.Options{}, "s3", "s4")
-	web := &webClient{WebDialog: world.WebDialog{Address: lab.VIP4}, w: w}
+	web := &webClient{Address: lab.VIP4, w: w}
 	keys, err := rig.NewSSHKeys(t.TempDir())
 	w.Must(err)
 	for _, host := range hosts {

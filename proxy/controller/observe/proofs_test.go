@@ -77,7 +77,7 @@ func TestProofEndsWithItsConnection(t *testing.T) {
 	if len(o.proofs) != 1 || o.budget.Free == copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of an open connection", len(o.proofs), copyMemory-o.budget.Free)
 	}
-	o.Ended(conn.FinalState{Conn: conn.Conn{ID: connection}})
+	o.Ended(conn.FinalState{ID: connection})
 	if len(o.proofs) != 0 || o.budget.Free != copyMemory {
 		t.Errorf("%d proofs and %d bytes are kept of connections that have ended", len(o.proofs), copyMemory-o.budget.Free)
 	}

@@ -4,9 +4,9 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/streams/compare"
 	"sttcp/proxy/types/conn"
 )
@@ -28,7 +28,7 @@ func TestFloodOfCopiesDisplacesItself(t *testing.T) {
 	o := observeResponses(t, &floodedKernel{}, "")
 	data := make([]byte, compare.GateWindow)
 	respond := func(slot uint32) {
-		o.OnCompare(&conn.CompareEvent{ID: conn.ID{Slot: slot}, Data: data, ContiguousEnd: [2]uint32{compare.GateWindow}, Proving: true, GateClosed: true})
+		o.OnCompare(&conn.CompareEvent{Slot: slot, Data: data, ContiguousEnd: [2]uint32{compare.GateWindow}, Proving: true, GateClosed: true})
 	}
 	const earlier, later = 1, 2
 	respond(earlier)
@@ -44,10 +44,10 @@ func TestFloodOfCopiesDisplacesItself(t *testing.T) {
 func TestCostlyComparisonsDelayOnlyTheirOrigin(t *testing.T) {
 	o := observeResponses(t, &floodedKernel{}, "")
 	for i := range uint32(1000) {
-		o.OnCompare(&conn.CompareEvent{ID: conn.ID{Slot: firstOfFlood + i}})
+		o.OnCompare(&conn.CompareEvent{Slot: firstOfFlood + i})
 	}
-	o.OnCompare(&conn.CompareEvent{ID: conn.ID{Slot: 1}})
-	fakeclock.Test(t, func(t *testing.T) {
+	o.OnCompare(&conn.CompareEvent{Slot: 1})
+	synctest.Test(t, func(t *testing.T) {
 		began := time.Now()
 		var decided []*connProof
 		postponed := o.decideFairly(o.due, func(p *connProof) {

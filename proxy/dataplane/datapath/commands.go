@@ -106,7 +106,7 @@ func (e *tableEntry) sourceTowards(s *Service, server Server) (netip.Addr, error
 // Release hands held response bytes back to the data plane. The data plane forwards them if they are the next bytes that the client
 // expects, or a retransmission.
 func (c *CommandSender) Release(id conn.ID, r conn.ReleasedData) error {
-	segment := relay.Segment{Segment: conn.Segment{Seq: r.Seq, Data: r.Data}, TCPHeader: conn.TCPHeader{Urgent: r.Urgent}}
+	segment := relay.Segment{Seq: r.Seq, Data: r.Data, Urgent: r.Urgent}
 	if err := c.inject(id, conn.OriginReleased, r.Leg, segment); err != nil {
 		return fmt.Errorf("release held bytes of connection %v: %w", id, err)
 	}
@@ -116,7 +116,7 @@ func (c *CommandSender) Release(id conn.ID, r conn.ReleasedData) error {
 // Replay sends recorded requests to a server that is joining a connection. data has at most conn.MaxRelease bytes and starts at the given
 // offset in the stream to that server.
 func (c *CommandSender) Replay(id conn.ID, attempt uint8, offset uint32, data []byte) error {
-	segment := relay.Segment{Segment: conn.Segment{Seq: offset, Data: data}, TCPHeader: conn.TCPHeader{Ack: uint32(attempt)}}
+	segment := relay.Segment{Seq: offset, Data: data, Ack: uint32(attempt)}
 	if err := c.inject(id, conn.OriginReplayed, conn.Client, segment); err != nil {
 		return fmt.Errorf("replay the journal of connection %v: %w", id, err)
 	}

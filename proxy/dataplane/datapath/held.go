@@ -99,7 +99,7 @@ func (h *replicatedGateData) restore() error {
 
 func (h *replicatedGateData) inject(id conn.ID, pieces []*replica.HeldBytes) error {
 	for _, piece := range pieces {
-		segment := relay.Segment{Segment: conn.Segment{Seq: piece.Seq, Data: piece.Data}}
+		segment := relay.Segment{Seq: piece.Seq, Data: piece.Data}
 		if err := h.commands.inject(id, conn.OriginRestored, int(piece.Leg), segment); err != nil {
 			return fmt.Errorf("restore held bytes of connection %v: %w", id, err)
 		}

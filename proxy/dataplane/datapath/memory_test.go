@@ -17,8 +17,8 @@ func TestMemory(t *testing.T) {
 	for _, cfg := range []Config{{Connections: 30720}, {Connections: 1024, NeedsNoStore: true}} {
 		cfg.Dir = pinDir(t)
 		all, inKernel := reflect.ValueOf(newLab(t, true).load(t, cfg).objs.planeMaps), 0
-		for i := range all.NumField() {
-			inKernel += numberIn(t, fmt.Sprint("/proc/self/fdinfo/", all.Field(i).Interface().(*ebpf.Map).FD()), "memlock")
+		for _, field := range all.Fields() {
+			inKernel += numberIn(t, fmt.Sprint("/proc/self/fdinfo/", field.Interface().(*ebpf.Map).FD()), "memlock")
 		}
 		got, err := cfg.Memory(ebpf.MustPossibleCPU(), 0)
 		labtest.Must(t, err)

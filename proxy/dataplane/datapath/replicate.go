@@ -114,7 +114,7 @@ func (r *ConnTableSync) addHeld(b *recordBatch, slot uint32, e *tableEntry) {
 	if !e.IsLive() || !e.isReplicated() || c.HasRoom() {
 		return
 	}
-	compareEvent := conn.CompareEvent{ID: conn.ID{Slot: slot, Generation: e.Generation}, Epoch: c.Proof.Epoch, Shift: c.Proof.Shift}
+	compareEvent := conn.CompareEvent{Slot: slot, Generation: e.Generation, Epoch: c.Proof.Epoch, Shift: c.Proof.Shift}
 	most := maxHeldSegments * (uint32(c.Client.Mss) + 1<<c.Client.Wscale) // full_segment in emit.h
 	for l := range c.Leg {
 		from, to := c.Sent.End, c.Proof.Stream[l].ContiguousEnd

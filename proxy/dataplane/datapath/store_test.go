@@ -49,7 +49,7 @@ func TestStoredNeedsCurrentView(t *testing.T) {
 		copy(page.Byte[(1-i)*int(pageSize-2):], text)
 		labtest.Must(t, d.Store.pages.Put(planePageKey{Slot: 3, First: uint32(i)*pageSize + 1}, &page))
 	}
-	compareEvent := &conn.CompareEvent{ID: conn.ID{Slot: 3, Generation: 5}, Epoch: 7, Shift: [2]uint32{0, shift}}
+	compareEvent := &conn.CompareEvent{Slot: 3, Generation: 5, Epoch: 7, Shift: [2]uint32{0, shift}}
 	for name, change := range map[string]func(*tableEntry){
 		"":                   func(*tableEntry) {},
 		"another connection": func(e *tableEntry) { e.Generation++ },

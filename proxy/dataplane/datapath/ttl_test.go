@@ -52,7 +52,7 @@ type loopLab struct {
 
 func newLoopLab(t *testing.T, version byte) *loopLab {
 	t.Helper()
-	l := &loopLab{pathLab: pathLab{lab: newLab(t, true)}, version: version}
+	l := &loopLab{lab: newLab(t, true), version: version}
 	l.clientAddress = inVersion(version, clientNet, l.client.Number)
 	l.serverAddress = inVersion(version, serverNet, l.server[0].Number)
 	l.router = l.add(t, netlab.Spec{Name: "router", Number: 50, Networks: []int{serverNet}, Router: true})

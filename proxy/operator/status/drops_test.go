@@ -5,14 +5,14 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/support/clientnet"
 )
 
 func TestDrops(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var log strings.Builder
 		dropped := map[string]uint64{"queue_full": 5}
 		drops := NewDropMonitor(slog.New(slog.NewTextHandler(&log, nil)), dropped, FullQueue, TakenPort)

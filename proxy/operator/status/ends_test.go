@@ -7,10 +7,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
@@ -19,10 +19,10 @@ import (
 func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.FinalState) string {
 	t.Helper()
 	var log bytes.Buffer
-	web := &catalog.Service{Name: "web", Servers: []catalog.Server{{Server: configs.Server{Name: "s1"}}, {Server: configs.Server{Name: "s2"}, ID: 1}}}
+	web := &catalog.Service{Name: "web", Servers: []catalog.Server{{Name: "s1"}, {Name: "s2", ID: 1}}}
 	web.Config = &configs.Service{Legs: 2}
 	connectionLog := NewConnectionLog(mode, slog.New(slog.NewTextHandler(&log, nil)))
-	fakeclock.Test(t, func(*testing.T) {
+	synctest.Test(t, func(*testing.T) {
 		for _, e := range ends {
 			for i := range e.Legs {
 				e.Legs[i].Server = web.Servers[i].ID
@@ -42,10 +42,10 @@ func logEnds(t *testing.T, mode configs.LogConnections, ends ...conn.FinalState)
 }
 
 func ended(end conn.EndReason, legs ...conn.Leg) conn.FinalState {
-	return conn.FinalState{End: end, Conn: conn.Conn{
-		Client: netip.MustParseAddrPort("10.9.0.10:4000"), Destination: netip.MustParseAddrPort("10.9.0.100:80"), Legs: legs,
+	return conn.FinalState{
+		End: end, Client: netip.MustParseAddrPort("10.9.0.10:4000"), Destination: netip.MustParseAddrPort("10.9.0.100:80"), Legs: legs,
 		FromClient: 10, ToClient: 2000, Age: 1500 * time.Millisecond,
-	}}
+	}
 }
 
 func TestEndsAreLogged(t *testing.T) {

@@ -24,7 +24,7 @@ type resuming struct {
 }
 
 func newResuming() *resuming {
-	up := state.Server{Status: servers.Status{State: servers.Up}}
+	up := state.Server{State: servers.Up}
 	server := configs.Server{Weight: 1}
 	config := &configs.Service{
 		Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingHTTP, OnFailure: configs.FailureMove},

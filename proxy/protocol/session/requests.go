@@ -97,7 +97,7 @@ func (f *httpFramer) trackResponse(s *Session, request, n int) {
 		return
 	}
 	if len(t.open) == 0 || t.open[0].request != request {
-		t.open = slices.Insert(t.open, 0, openRequest{requestArrival: requestArrival{request: request}})
+		t.open = slices.Insert(t.open, 0, openRequest{request: request})
 	}
 	r := &t.open[0]
 	if r.Bytes > 0 && r.Server != t.Server {

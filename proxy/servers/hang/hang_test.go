@@ -237,7 +237,7 @@ func TestLateBackup(t *testing.T) {
 			}
 		})
 		r.isDeaf[backup] = true
-		if !r.RecordLost(r.now, conn.LegLost{Why: conn.LostLags, Wait: conn.Wait{Server: backup, Other: primary, IsOvertaken: true}}) {
+		if !r.RecordLost(r.now, conn.LegLost{Why: conn.LostLags, Server: backup, Other: primary, IsOvertaken: true}) {
 			t.Error("the loss does not count")
 		}
 		r.pass(5 * second)
@@ -261,7 +261,7 @@ func TestOutdatedReportHidesNoWait(t *testing.T) {
 }
 
 func TestLoneReset(t *testing.T) {
-	reset := conn.LegLost{Why: conn.LostMissed, Wait: conn.Wait{Server: backup, Other: primary}}
+	reset := conn.LegLost{Why: conn.LostMissed, Server: backup, Other: primary}
 	for name, tc := range map[string]struct {
 		service    func(*catalog.Service)
 		stoppedFor time.Duration

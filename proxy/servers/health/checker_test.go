@@ -11,11 +11,10 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
-
-	"sttcp/e2e/harness/fakeclock"
 )
 
 const ms = time.Millisecond
@@ -25,7 +24,7 @@ var defaults = Config{Interval: 250 * ms, Timeout: 200 * ms, Rise: 2, Fall: 2}
 // play runs a checker of one server for the time d, with a simulated clock and server. It returns the times at
 // which checks began, and their results: + for success and - for failure, or p and f for a requested check.
 func play(t *testing.T, d time.Duration, check func(ctx context.Context, n int) error, requests ...time.Duration) (begun []time.Duration, results string) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		start := time.Now()
 		c := New(defaults, make([]netip.AddrPort, 1), func(r Result) {
 			mark := "+-"[btoi(r.Err != nil)]
@@ -191,7 +190,7 @@ func TestChecksContinue(t *testing.T) {
 	fails := func(context.Context) error { return unix.ECONNREFUSED }
 	hangs := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
 	for name, check := range map[string]func(context.Context) error{"fails": fails, "hangs": hangs} {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			var schedule Schedule
 			failures := 0
 			for range 12 {
@@ -214,7 +213,7 @@ func TestChecksContinue(t *testing.T) {
 
 // TestStagger runs the checks of 2,000 servers, and stalls them once for longer than their interval.
 func TestStagger(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		const count, interval, stallEnd = 2000, 10 * time.Second, 45 * time.Second
 		start := time.Now()
 		var mu sync.Mutex

@@ -6,12 +6,12 @@ import (
 	"os"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/servers"
 	"sttcp/proxy/types/catalog"
 )
@@ -26,7 +26,7 @@ type fixture struct {
 func newFixture(cfg configs.Service, provenance catalog.ServerNovelty, hasCluster bool) *fixture {
 	b := &fixture{}
 	cfg.Ports, cfg.Health.Rise, cfg.Health.Fall = []configs.PortRange{{First: 80, Last: 80}}, 2, 2
-	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Server: configs.Server{Check: true}, Novelty: provenance}}}, MonitorFuncs{
+	b.Monitor = NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Check: true, Novelty: provenance}}}, MonitorFuncs{
 		Report: b.record, HasCluster: hasCluster,
 		IsStandby: func() bool { return b.isStandby }, IsReachedElsewhere: func(int) bool { return b.isReachedElsewhere },
 	})
@@ -140,7 +140,7 @@ func TestConfirmed(t *testing.T) {
 func TestUnacceptedChecks(t *testing.T) {
 	const timeout = 1200 * ms
 	for hasResponded, want := range map[bool]time.Duration{false: 2 * timeout, true: 10 * timeout} {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			b := newFixture(configs.Service{Stateful: true, Lag: configs.LagLimits{Limit: 10 * time.Second}}, catalog.Kept, false)
 			b.monitorFuncs.HasSeenPacket = func(int, time.Time) bool { return hasResponded }
 			b.Inherit(servers.HealthChanged{Up: true})
@@ -177,7 +177,7 @@ func TestExcuses(t *testing.T) {
 		{"for longer than lag.limit", "a:silent a:silent a:silent a:silent", true, false},
 		{"one server of a cluster dies", "a:silent own:silent a:silent", true, false},
 	} {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			cfg := &configs.Service{
 				Ports: []configs.PortRange{{First: 80, Last: 80}}, Health: configs.Health{Rise: 2, Fall: 2}, Lag: configs.LagLimits{Limit: 3 * time.Second},
 			}

@@ -6,10 +6,10 @@ import (
 	"net/netip"
 	"os"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/support/wait"
 )
 
@@ -30,7 +30,7 @@ func TestRequestInterval(t *testing.T) {
 		"hung":                 {hung: period{300 * ms, time.Hour}, want: "RR.......F"},
 		"cut off in a request": {hung: period{300 * ms, time.Hour}, cutOff: period{2300 * ms, time.Hour}, want: "RR.......xxxxxxx"},
 	} {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			start, got := time.Now(), ""
 			isNow := func(p period) bool { return p.from <= time.Since(start) && time.Since(start) < p.to }
 			c := New(cfg, make([]netip.AddrPort, 1), func(r Result) { got += markOf(r) })
@@ -65,7 +65,7 @@ func TestRequestInterval(t *testing.T) {
 
 // A stateful server that loses power within a check is found by the next handshake, and not after the request's long timeout.
 func TestStatefulRequestEndsWithHandshakes(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		keys := configs.Health{Interval: 250 * ms, ConnectTimeout: 1200 * ms, Timeout: 10 * time.Second, HTTP: &configs.HTTPCheck{}}
 		got := ""
 		c := New(configOf(&configs.Service{Stateful: true, Health: keys}, nil), make([]netip.AddrPort, 1), func(r Result) { got += markOf(r) })

@@ -98,7 +98,7 @@ func watchProgram(t *testing.T, p *program) (*Monitor, <-chan servers.RestartWat
 	breaks := make(chan servers.RestartWatchBroken, 100)
 	cfg := configs.Service{Stateful: true, Ports: []configs.PortRange{{First: p.addr.Port(), Last: p.addr.Port()}}}
 	cfg.Health.Watch = true
-	m := NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Server: configs.Server{Address: p.addr.Addr()}}}}, MonitorFuncs{
+	m := NewMonitor(&catalog.Service{Config: &cfg, Servers: []catalog.Server{{Address: p.addr.Addr()}}}, MonitorFuncs{
 		Source: func(netip.Addr) netip.Addr { return netip.Addr{} },
 		Report: func(e servers.Event) {
 			if broken, isBreak := e.(servers.RestartWatchBroken); isBreak {

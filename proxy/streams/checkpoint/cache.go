@@ -151,7 +151,7 @@ func (c *Cache) applyPiece(piece *replica.SessionPart) {
 		return
 	}
 	if _, serviceShard, isLive := c.table.Find(piece.Slot, first); piece.Offset == 0 && isLive && !c.served[serviceShard] {
-		c.keep(&cachedCheckpoint{Checkpoint: join.Checkpoint{Slot: piece.Slot, First: first}, serviceShard: serviceShard, size: int(piece.Size)})
+		c.keep(&cachedCheckpoint{Slot: piece.Slot, First: first, serviceShard: serviceShard, size: int(piece.Size)})
 	}
 	to := c.kept[piece.Slot]
 	if to != nil && to.First == first && to.size == int(piece.Size) && len(to.State) == int(piece.Offset) {

@@ -89,8 +89,8 @@ func (g *gateway) tap(slot uint32, request string) {
 	for d, data := range []string{request, "OK\n"} {
 		next := [2]uint32{first[0] + sent[0], first[1] + sent[1]}
 		g.joiner.Tap(&conn.Tap{
-			ID: conn.ID{Slot: slot}, Service: service, Kind: []conn.TapKind{conn.TapRequest, conn.TapResponse}[d],
-			Segment: conn.Segment{Seq: next[d], Data: []byte(data)}, First: first, Acked: next,
+			Slot: slot, Service: service, Kind: []conn.TapKind{conn.TapRequest, conn.TapResponse}[d],
+			Seq: next[d], Data: []byte(data), First: first, Acked: next,
 		})
 		sent[d] += uint32(len(data))
 	}

@@ -15,7 +15,7 @@ func TestDrainAwaitsFIN(t *testing.T) {
 	config := &configs.Service{Legs: 1, Session: configs.Session{Replay: configs.ReplayNothing, Framing: configs.FramingLines, Limit: 1 << 20}}
 	service := &catalog.Service{Config: config, Session: session.NewConfig(config), Servers: []catalog.Server{{}}}
 	j := New(Config{Plane: emptyPlane{}, Services: []*catalog.Service{service}})
-	j.Tap(&conn.Tap{Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("QUIT\n")}})
+	j.Tap(&conn.Tap{Kind: conn.TapRequest, Data: []byte("QUIT\n")})
 	c := j.table.find(conn.ID{})
 	c.service.States[0].Use = conn.ServerDrained
 	a := &attempt{conn: c.conn, service: c.service, replaces: true}

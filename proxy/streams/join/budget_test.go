@@ -29,7 +29,7 @@ func TestLargestClientLosesProtectionFirst(t *testing.T) {
 	budget := &MemoryBudget{Limit: 100_000}
 	j := New(Config{Plane: clientsPlane{}, Budget: budget, Services: []*catalog.Service{{Config: config, Session: session.NewConfig(config)}}})
 	request := func(id conn.ID, size int) {
-		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET / HTTP/1.1\r\nA: " + strings.Repeat("a", size))}})
+		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Data: []byte("GET / HTTP/1.1\r\nA: " + strings.Repeat("a", size))})
 	}
 	late := conn.ID{Slot: 1000, Generation: modest}
 	for slot := range uint32(400) {
@@ -53,7 +53,7 @@ func TestFloodOfShortLinesCostsOnlyItsSessions(t *testing.T) {
 		j := newHTTPJoiner(&recordingPlane{})
 		now := time.Second
 		send := func(slot uint32, data []byte) *trackedConn {
-			tap := conn.Tap{ID: conn.ID{Slot: slot}, Kind: conn.TapRequest, Time: now, Segment: conn.Segment{Data: data}}
+			tap := conn.Tap{Slot: slot, Kind: conn.TapRequest, Time: now, Data: data}
 			if c := j.table.find(tap.ID); c != nil {
 				tap.Seq = c.conn.Streams[session.Requests].Next
 			}

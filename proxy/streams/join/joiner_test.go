@@ -30,7 +30,7 @@ func newHTTPJoiner(plane DataPlane) *Joiner {
 func TestUnansweredRequestAwaitsItsEnd(t *testing.T) {
 	j := newHTTPJoiner(emptyPlane{})
 	id := conn.ID{Slot: 1}
-	j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
+	j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")})
 	j.table.find(id).conn.MarkDue()
 	j.Tick(time.Now())
 	if !j.HasLostRequest(closedByServer(id, 0)) {
@@ -42,7 +42,7 @@ func TestUnansweredRequestAwaitsItsEnd(t *testing.T) {
 func TestEndedConnectionLeavesLoginQueue(t *testing.T) {
 	j := newHTTPJoiner(emptyPlane{})
 	id := conn.ID{Slot: 1}
-	j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET / HTTP/1.1\r\n\r\n")}})
+	j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Data: []byte("GET / HTTP/1.1\r\n\r\n")})
 	c := j.table.find(id)
 	c.choice.QueueAt(pool.LegChange{}, &pool.Server{})
 	c.conn.MarkDue()
@@ -54,7 +54,7 @@ func TestEndedConnectionLeavesLoginQueue(t *testing.T) {
 
 // closedByServer returns the end of a connection whose server has sent some bytes, and then the first FIN.
 func closedByServer(id conn.ID, bytes int) conn.FinalState {
-	return conn.FinalState{Conn: conn.Conn{ID: id, HasAsked: true, ResponseEnd: uint32(bytes) + 1}, End: conn.EndServerClosed, ServerClosedFirst: true}
+	return conn.FinalState{ID: id, HasAsked: true, ResponseEnd: uint32(bytes) + 1, End: conn.EndServerClosed, ServerClosedFirst: true}
 }
 
 // keyedPlane is a recordingPlane with which the joiner can follow responses.
@@ -79,8 +79,8 @@ func TestLostRequests(t *testing.T) {
 		"an operator's kill":    {change: func(e *conn.FinalState) { e.End = conn.EndKilled }},
 	} {
 		j := newHTTPJoiner(&keyedPlane{})
-		j.Tap(&conn.Tap{Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")}})
-		j.Tap(&conn.Tap{Kind: conn.TapResponse, Segment: conn.Segment{Data: []byte(tc.response)}})
+		j.Tap(&conn.Tap{Kind: conn.TapRequest, Data: []byte("POST / HTTP/1.1\r\nContent-Length: 0\r\n\r\n")})
+		j.Tap(&conn.Tap{Kind: conn.TapResponse, Data: []byte(tc.response)})
 		finalState := closedByServer(conn.ID{}, len(tc.response))
 		if tc.change != nil {
 			tc.change(&finalState)
@@ -123,9 +123,9 @@ func TestPanicCostsOneSession(t *testing.T) {
 	j := newHTTPJoiner(plane)
 	victim, bystander := conn.ID{Slot: 1}, conn.ID{Slot: 2}
 	for _, id := range []conn.ID{victim, bystander} {
-		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET /1 HTTP/1.1\r\n\r\nGET /2 HTTP/1.1\r\n\r\n")}})
+		j.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Data: []byte("GET /1 HTTP/1.1\r\n\r\nGET /2 HTTP/1.1\r\n\r\n")})
 	}
-	j.Tap(&conn.Tap{ID: victim, Kind: conn.TapResponse, Segment: conn.Segment{Data: []byte("HTTP/1.1 204\r\n\r\nHTTP/1.1 200")}})
+	j.Tap(&conn.Tap{ID: victim, Kind: conn.TapResponse, Data: []byte("HTTP/1.1 204\r\n\r\nHTTP/1.1 200")})
 	if got := j.table.find(victim).conn.Session.Obstacle(); got != metDefect || slices.Contains(plane.commands, conn.CommandKill) {
 		t.Errorf("the connection must continue without its session; obstacle %q, commands %v", got, plane.commands)
 	}
@@ -146,7 +146,7 @@ func TestPanicInImportCostsOneSession(t *testing.T) {
 	labtest.ContainPanics(t, 1)
 	id := conn.ID{Slot: 1}
 	prev := newHTTPJoiner(emptyPlane{})
-	prev.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Segment: conn.Segment{Data: []byte("GET")}})
+	prev.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Data: []byte("GET")})
 	j := newHTTPJoiner(&defectivePlane{hasDefectiveProgress: true})
 	if err := j.Import(id, 0, prev.table.find(id).checkpoint()); err != nil || j.table.find(id).conn.Session.Obstacle() != metDefect {
 		t.Errorf("error %v, obstacle %q", err, j.table.find(id).conn.Session.Obstacle())

@@ -16,7 +16,7 @@ const start = time.Hour
 
 // packet returns a packet of a connection. The tens of its slot are its client's address.
 func packet(slot, seq uint32, size int) Packet {
-	early := conn.DeferredSegment{ID: conn.ID{Slot: slot}, Segment: conn.Segment{Seq: seq, Data: make([]byte, size)}}
+	early := conn.DeferredSegment{ID: conn.ID{Slot: slot}, Seq: seq, Data: make([]byte, size)}
 	return Packet{DeferredSegment: early, Client: netip.AddrFrom4([4]byte{10, 0, 0, byte(slot / 10)})}
 }
 

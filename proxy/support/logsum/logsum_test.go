@@ -6,13 +6,12 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
-
-	"sttcp/e2e/harness/fakeclock"
 )
 
 func TestSums(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		var written strings.Builder
 		l := New(slog.New(slog.NewTextHandler(&written, nil)))
 		expect := func(what, want string) {

@@ -40,7 +40,7 @@ func (p *process) slot() uint32 { return datapath.MaxConnections + uint32(p.Pid)
 
 func (p *process) connection(c *control.Connection) Connection {
 	out := conn.Conn{
-		ID: conn.ID{Slot: p.slot(), Generation: c.GetSerial()}, State: conn.StateOpen,
+		Slot: p.slot(), Generation: c.GetSerial(), State: conn.StateOpen,
 		FromClient: c.GetFromClient(), ToClient: c.GetToClient(), Differs: c.GetDiffers(), Unanswered: c.GetIsWriting(), Changes: int(c.GetFailovers()),
 		Age: time.Duration(c.GetAgeNanos()), Idle: time.Duration(c.GetIdleNanos()), Unproven: time.Duration(c.GetLagNanos()),
 	}

@@ -21,7 +21,6 @@ import (
 	"sttcp/configs"
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/lab/labtest"
-	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/termination"
 	"sttcp/proxy/termination/control"
 	"sttcp/proxy/termination/worker"
@@ -212,7 +211,7 @@ func TestSuccession(t *testing.T) {
 		t.Error("the old worker accepts clients, or does not get the new settings")
 	}
 	workersStatus := second.Survey()
-	if len(workersStatus.Connections) != 3 || workersStatus.Traffic["one"] != (Traffic{Traffic: datapath.Traffic{Connections: 4, ToClient: 20}}) {
+	if len(workersStatus.Connections) != 3 || workersStatus.Traffic["one"] != (Traffic{Connections: 4, ToClient: 20}) {
 		t.Fatalf("survey: %+v", workersStatus)
 	}
 	for _, c := range workersStatus.Connections {

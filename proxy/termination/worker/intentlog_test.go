@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/termination/control"
 )
 
@@ -26,7 +25,7 @@ type intentLogFixture struct {
 }
 
 func testBooks(t *testing.T, test func(*intentLogFixture)) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		b := &intentLogFixture{T: t}
 		b.follow(withStale())
 		test(b)

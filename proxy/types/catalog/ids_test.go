@@ -45,7 +45,7 @@ func serviceAt(port uint16, machines ...byte) *Service {
 		Destinations: []netip.Addr{netip.MustParseAddr("192.0.2.1")},
 	}
 	for _, n := range machines {
-		s.Servers = append(s.Servers, Server{Server: configs.Server{Address: netip.AddrFrom4([4]byte{10, 0, 0, n})}})
+		s.Servers = append(s.Servers, Server{Address: netip.AddrFrom4([4]byte{10, 0, 0, n})})
 	}
 	return s
 }

@@ -52,7 +52,7 @@ func TestFTP(t *testing.T) {
 		defer listener.Close()
 		go answerAsFTP(listener, feature, presented)
 		at := listener.Addr().(*net.TCPAddr).AddrPort()
-		s := server{Server: configs.Server{Name: "s1", Address: at.Addr(), Port: at.Port()}, service: ftp}
+		s := server{Name: "s1", Address: at.Addr(), Port: at.Port(), service: ftp}
 		return lines(serverEncrypts(s, health.Path{To: at})...)
 	}
 	expect(t, examine("AUTH TLS", &trusted), "ok", "server s1", "has a certificate for www")

@@ -64,7 +64,7 @@ func TestServerCertificate(t *testing.T) {
 			}
 		}()
 		at := listener.Addr().(*net.TCPAddr).AddrPort()
-		s := server{Server: configs.Server{Name: "s1", Address: netip.MustParseAddr("127.0.0.1"), Port: at.Port()}, service: service(cfg)}
+		s := server{Name: "s1", Address: netip.MustParseAddr("127.0.0.1"), Port: at.Port(), service: service(cfg)}
 		expect(t, lines(serverEncrypts(s, health.Path{To: s.service.ServerAddr(s.Server)})...), level, "server s1", text)
 	}
 	check(trusted, "ok", "has a certificate for www")

@@ -35,7 +35,7 @@ func TestFindClocks(t *testing.T) {
 		"took 00:19:26, opens at 14:26.": false,
 		"2027-01-04":                     false,
 	} {
-		e := exchange{responsePair: responsePair{text: [2][]byte{[]byte(text)}}, arrivals: []arrival{{now, len(text)}}}
+		e := exchange{text: [2][]byte{[]byte(text)}, arrivals: []arrival{{now, len(text)}}}
 		if e.findClocks(); (len(e.clocks) > 0) != want {
 			t.Errorf("%q has the present time at %v, want %t", text, e.clocks, want)
 		}

@@ -32,10 +32,10 @@ virtual_ips:
 // answers parses "a=10.9.0.1,10.9.0.2 b=10.9.0.3 c=".
 func answers(text string) DNSAnswers {
 	all := DNSAnswers{}
-	for _, field := range strings.Fields(text) {
+	for field := range strings.FieldsSeq(text) {
 		name, list, _ := strings.Cut(field, "=")
 		all[name] = nil
-		for _, address := range strings.Fields(strings.ReplaceAll(list, ",", " ")) {
+		for address := range strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")) {
 			all[name] = append(all[name], netip.MustParseAddr(address))
 		}
 	}

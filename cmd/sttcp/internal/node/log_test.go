@@ -10,13 +10,12 @@ import (
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/support/requestlog"
 )
 
 // TestLogThatNobodyReads checks that a log without a reader does not block, and that a later reader
 // gets all lines that were not dropped, in order.
-func TestLogThatNobodyReads(t *testing.T) { fakeclock.Test(t, testLogThatNobodyReads) }
+func TestLogThatNobodyReads(t *testing.T) { synctest.Test(t, testLogThatNobodyReads) }
 
 func testLogThatNobodyReads(t *testing.T) {
 	r, to := io.Pipe()

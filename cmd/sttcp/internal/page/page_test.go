@@ -15,7 +15,6 @@ import (
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
 	"sttcp/cmd/admin/events"
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/operator/status"
 	"sttcp/proxy/support/logsum"
 )
@@ -77,7 +76,7 @@ func TestRequests(t *testing.T) {
 }
 
 func TestViewersShareACheapSnapshot(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		n := &node{}
 		p := New(n, events.NewBuffer())
 		snapshotOf(t, p)
@@ -108,7 +107,7 @@ func (v slowViewer) Write(p []byte) (int, error) {
 }
 
 func TestSlowViewersAreLimited(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		p, reads := New(&node{}, events.NewBuffer()), make(chan struct{})
 		var viewers sync.WaitGroup
 		for range maxRequests {
@@ -127,7 +126,7 @@ func TestSlowViewersAreLimited(t *testing.T) {
 }
 
 func TestTimeline(t *testing.T) {
-	fakeclock.Test(t, func(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
 		buffer := events.NewBuffer()
 		log, p := slog.New(buffer.Handler()), New(&node{}, buffer)
 		failOver := func(service string, n int) {

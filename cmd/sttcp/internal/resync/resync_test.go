@@ -13,11 +13,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sttcp/cluster"
 	"sttcp/cmd/admin"
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/e2e/harness/lab/labtest"
 	"sttcp/proxy/operator/inventory"
 	"sttcp/proxy/operator/ops"
@@ -138,7 +138,7 @@ func play(at string, change func(*world), lasts time.Duration) (trace, log strin
 
 func wantPlay(t *testing.T, at string, change func(*world), lasts time.Duration, wantTrace, wantLog string) {
 	t.Run(at+"/"+wantLog, func(t *testing.T) {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			if trace, log := play(at, change, lasts); trace != wantTrace || !strings.Contains(log, wantLog) {
 				t.Errorf("got %q, want %q; the log:\n%s", trace, wantTrace, log)
 			}
@@ -215,7 +215,7 @@ func TestReports(t *testing.T) {
 		{"", func(w *world) { w.target.Address = w.source.Address }, "[failed/0 stopped/0]"},
 		{"", func(w *world) { w.active = "g2" }, "[waiting/0 stopped/0]"},
 	} {
-		fakeclock.Test(t, func(t *testing.T) {
+		synctest.Test(t, func(t *testing.T) {
 			if _, log := play(c.at, c.change, 4*time.Minute); !strings.HasSuffix(log, c.want) {
 				t.Errorf("want the reports %q; the log:\n%s", c.want, log)
 			}

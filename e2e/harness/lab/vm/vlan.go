@@ -18,7 +18,7 @@ func tagFrames(tap string, vlan int) error {
 		return fmt.Errorf("find %s: %w", tap, err)
 	}
 	index := link.Attrs().Index
-	hooks := &netlink.Clsact{QdiscAttrs: netlink.QdiscAttrs{LinkIndex: index, Parent: netlink.HANDLE_CLSACT}}
+	hooks := &netlink.Clsact{LinkIndex: index, Parent: netlink.HANDLE_CLSACT}
 	return errors.Join(netlink.QdiscAdd(hooks),
 		attach(index, netlink.HANDLE_MIN_EGRESS, addTag(vlan)), attach(index, netlink.HANDLE_MIN_INGRESS, removeTag(vlan)))
 }

@@ -71,7 +71,7 @@ func TestChoose(t *testing.T) {
 func TestOnlyLegMovesToPrimary(t *testing.T) {
 	described := &catalog.Service{Config: &configs.Service{Balance: configs.BalancePrimary, Legs: 1}}
 	for _, id := range []uint16{1, 2, 3} {
-		described.Servers = append(described.Servers, catalog.Server{Server: configs.Server{Weight: 1}, ID: id})
+		described.Servers = append(described.Servers, catalog.Server{Weight: 1, ID: id})
 	}
 	s := newService(described)
 	s.States = []state.Server{{Use: conn.ServerUp}, {Use: conn.ServerDrained}, {Use: conn.ServerUp}}

@@ -206,7 +206,7 @@ func (p *Policy) RecordMoved(from, to uint16, hasResponded bool) {
 	if !p.service.Resumes() || p.IsBalancing() {
 		return
 	}
-	p.failover = &pendingFailover{Failover: conn.Failover{Service: p.service.ID, From: from, To: to}}
+	p.failover = &pendingFailover{Service: p.service.ID, From: from, To: to}
 	r := p.requests.CatchUp()
 	if r == nil {
 		return

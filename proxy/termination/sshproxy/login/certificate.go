@@ -32,10 +32,10 @@ func issueCertificate(loginKey ssh.Signer, proven ssh.PublicKey, client netip.Ad
 		ValidPrincipals: principals(proven),
 		ValidAfter:      uint64(max(0, now.Add(-clockTolerance).Unix())),
 		ValidBefore:     uint64(now.Add(clockTolerance).Unix()),
-		Permissions: ssh.Permissions{Extensions: map[string]string{
+		Extensions: map[string]string{
 			"permit-X11-forwarding": "", "permit-agent-forwarding": "", "permit-port-forwarding": "", "permit-pty": "",
 			"permit-user-rc": "",
-		}},
+		},
 	}
 	if err := certificate.SignCert(rand.Reader, loginKey); err != nil {
 		return nil, fmt.Errorf("sign certificate: %w", err)

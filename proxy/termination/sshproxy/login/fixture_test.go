@@ -244,7 +244,7 @@ func (g *gateway) Servers() ([]catalog.Server, <-chan struct{}) {
 func (g *gateway) Choose(conn.RealClient) (servers []catalog.Server) {
 	for id, h := range g.fixture.servers {
 		at := sshAddress(h)
-		servers = append(servers, catalog.Server{ID: uint16(id), Server: configs.Server{Name: h.Name, Address: at.Addr(), Port: at.Port()}})
+		servers = append(servers, catalog.Server{ID: uint16(id), Name: h.Name, Address: at.Addr(), Port: at.Port()})
 	}
 	return servers
 }

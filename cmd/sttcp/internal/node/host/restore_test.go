@@ -4,10 +4,10 @@ import (
 	"log/slog"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"sttcp/configs"
-	"sttcp/e2e/harness/fakeclock"
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/takeover/vip"
 )
@@ -32,7 +32,7 @@ func (*slowPlane) WithWanted(func([]vip.Addr)) {}
 // restoreForASecond runs the restore loop on a simulated clock. The host changes once in each of the first milliseconds.
 func restoreForASecond(t *testing.T, plane *slowPlane, changes int) (logged string) {
 	var log strings.Builder
-	fakeclock.Test(t, func(*testing.T) {
+	synctest.Test(t, func(*testing.T) {
 		a := &Addresses{log: slog.New(slog.NewTextHandler(&log, nil)), changed: make(chan string, 1)}
 		a.followed.Store(&configs.Config{})
 		a.addressFuncs.Sweep = time.Hour

@@ -14,7 +14,7 @@ import (
 // TestRoleAfterEdit edits a gateway that is active for front (.1 and .2), and a standby for back (.3).
 func TestRoleAfterEdit(t *testing.T) {
 	addresses := func(numbers string) (all []netip.Addr) {
-		for _, n := range strings.Fields(numbers) {
+		for n := range strings.FieldsSeq(numbers) {
 			all = append(all, netip.MustParseAddr("10.9.0."+n))
 		}
 		return all

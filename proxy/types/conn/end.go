@@ -40,10 +40,12 @@ var endNames = map[EndReason]string{
 // String returns the reason's name, such as "client_closed".
 func (e EndReason) String() string { return endNames[e] }
 
-// EndNames returns the names of the reasons for which a connection can end, with or without a worker.
+// EndNames returns the names of the reasons for which a connection can end, with or without a worker. Refusals by the access keys
+// are not among them, because they have a counter of their own.
 func EndNames(hasWorker bool) (names []string) {
 	for reason, name := range endNames {
-		if hasWorker || reason < EndClosed {
+		isRefusal := reason == EndDenied || reason == EndRateLimited
+		if !isRefusal && (hasWorker || reason < EndClosed) {
 			names = append(names, name)
 		}
 	}

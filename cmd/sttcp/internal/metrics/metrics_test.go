@@ -50,8 +50,9 @@ func example() admin.Status {
 		},
 		Services: []status.Service{{
 			Name: "web", VirtualIP: "front", Termination: "tls", Connections: 10, ProtectedConnections: 11, HalfOpen: 13, Queued: 12, Accepted: 14, BytesIn: 1 << 40, BytesOut: 19, DuplicateWrites: 77, Drifts: 78, Turns: order.Counts{Waits: 79, WaitSeconds: 0.5, Timeouts: 80}, Ended: map[string]uint64{"client_closed": 25},
-			Joins:  &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
-			Resync: status.ResyncStatus{State: status.ResyncFailed, Failures: 48}, LagLimitSeconds: 2.5,
+			Refused: map[string]uint64{"denied": 91, "rate_limited": 92},
+			Joins:   &status.JoinCounts{Joined: 40, Failed: map[string]uint64{"refused": 41}, Sessions: 42, JournalBytes: 43},
+			Resync:  status.ResyncStatus{State: status.ResyncFailed, Failures: 48}, LagLimitSeconds: 2.5,
 		}},
 		Protection: []status.ServiceProtection{{
 			Service: "web", Server: status.Protection{Survives: status.SurvivalNo}, Gateway: status.Protection{Survives: status.SurvivalYes},

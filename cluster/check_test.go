@@ -120,6 +120,7 @@ func TestTakeoverWithoutNames(t *testing.T) {
 			if c.wasServed {
 				e.m.ask = func(context.Context, netip.AddrPort) bool { return true }
 				e.m.checkAll()
+				synctest.Wait() // for the connection to the server, which the round did not need
 			}
 			e.m.ask = onlyServer
 			if got := takesOver(e); got != c.want {

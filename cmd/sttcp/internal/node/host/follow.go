@@ -9,19 +9,24 @@ import (
 
 // This file makes the top-level services follow the host's own addresses, as a socket at `*` does.
 
-// followHost passes a change of the host's addresses to the data plane. After an error, the next call tries again.
-func (a *Addresses) followHost(plane DataPlane) error {
+// readHost returns the configuration with the host's present addresses. It returns the same pointer until they change.
+func (a *Addresses) readHost() (*configs.Config, error) {
 	was := a.followed.Load()
 	if was.Host() == nil {
-		return nil
+		return was, nil
 	}
 	present, err := a.addressFuncs.OfHost()
 	if err != nil {
-		return err
+		return nil, err
 	}
-	now, err := was.FollowHost(present, configs.HostChecks{FindSSHD: doctor.FindSSHD})
-	if err != nil || now == was {
-		return err
+	return was.FollowHost(present, configs.HostChecks{FindSSHD: doctor.FindSSHD})
+}
+
+// followHost passes a result of readHost to the data plane. After an error, the next call tries again.
+func (a *Addresses) followHost(plane DataPlane, now *configs.Config) error {
+	was := a.followed.Load()
+	if now == was {
+		return nil
 	}
 	if err := plane.FollowHost(now.Host()); err != nil {
 		return err

@@ -106,11 +106,15 @@ func processorTimeOf(do func()) time.Duration {
 // restore attaches the data plane where it is missing, and only then serves new addresses and adds missing virtual IPs, so that no
 // packet bypasses the data plane. isUnfinished is true if more interfaces are waiting for the data plane.
 func (a *Addresses) restore(plane DataPlane, owner DesiredAddresses) (restored []string, isUnfinished bool, err error) {
+	// The addresses are read first, because one that arrived after PrepareHost would be served without routes to the servers.
+	present, followErr := a.readHost()
 	restored, planeErr := plane.PrepareHost()
 	if isUnfinished = errors.Is(planeErr, datapath.ErrMoreInterfaces); isUnfinished {
 		planeErr = nil
 	}
-	followErr := a.followHost(plane)
+	if followErr == nil {
+		followErr = a.followHost(plane, present)
+	}
 	var added []vip.Addr
 	owner.WithWanted(func(wanted []vip.Addr) {
 		added, err = a.addressFuncs.Ensure(wanted)

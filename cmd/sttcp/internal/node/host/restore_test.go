@@ -2,6 +2,7 @@ package host
 
 import (
 	"log/slog"
+	"net/netip"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -58,5 +59,35 @@ func TestRestoreAttachesAllInterfaces(t *testing.T) {
 	plane := &slowPlane{batches: 10}
 	if logged := restoreForASecond(t, plane, 1); plane.calls != plane.batches || logged != "" {
 		t.Errorf("%d rounds for %d batches; log: %s", plane.calls, plane.batches, logged)
+	}
+}
+
+// leasingPlane gives the host an address just after the first PrepareHost has read the routes.
+type leasingPlane struct {
+	slowPlane
+	addresses      []configs.VIPAddress
+	routed, served int // the number of addresses that PrepareHost and FollowHost have seen
+}
+
+func (p *leasingPlane) PrepareHost() ([]string, error) {
+	p.routed = len(p.addresses)
+	p.addresses = []configs.VIPAddress{{Address: netip.MustParseAddr("10.9.0.77"), Interface: "eth0"}}
+	return nil, nil
+}
+
+func (p *leasingPlane) FollowHost(v *configs.VirtualIP) error {
+	p.served = len(v.Addresses)
+	return nil
+}
+
+func TestAddressIsServedOnlyWithRoutes(t *testing.T) {
+	plane := &leasingPlane{}
+	a := &Addresses{log: slog.New(slog.DiscardHandler)}
+	a.followed.Store(&configs.Config{VirtualIPs: []configs.VirtualIP{{IsHost: true}}})
+	a.addressFuncs.OfHost = func() ([]configs.VIPAddress, error) { return plane.addresses, nil }
+	for round := range 2 {
+		if _, _, err := a.restore(plane, plane); err != nil || plane.routed != round || plane.served != round {
+			t.Errorf("round %d has routes for %d addresses, and serves %d; error: %v", round, plane.routed, plane.served, err)
+		}
 	}
 }

@@ -11,13 +11,14 @@ import (
 	"sttcp/cmd/sttcp/internal/node/reload"
 	"sttcp/cmd/sttcp/internal/node/runstate"
 	"sttcp/configs"
+	"sttcp/proxy/support/collector"
 	"sttcp/takeover/listen"
 )
 
 // Run runs the node until SIGTERM, SIGINT or the end of ctx. Its connections then have cfg.Drain to finish; a second signal closes them
 // immediately. For SIGHUP and SIGUSR2 see handleSignal.
 func Run(ctx context.Context, cfg *configs.Config, o Options) error {
-	tuneCollector()
+	collector.Tune(memoryLimit)
 	if err := forbidCoreDumps(); err != nil {
 		return err
 	}

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/crypto/ssh"
 
@@ -27,6 +28,7 @@ func TestAudit(t *testing.T) {
 	rsaKey := must(ssh.NewSignerFromKey(must(rsa.GenerateKey(rand.Reader, 2048))))
 	g := b.startGateway(func(g *gateway) {
 		g.keys.HostKeys = append(g.keys.HostKeys, rsaKey, certified(rsaKey), certified(b.keys.Host))
+		g.prepare = func(a *login.Acceptor) { a.WaitForAlgorithms(0) } // so that it sees all ciphers
 	})
 	report := must(b.client.Run(b.ctx, "sh", "-c", `ssh-audit --no-colors "$0" || true`, g.address)) // warnings have an exit status too
 	for _, want := range []string{"(mac) hmac-sha2-256", "(key) " + ssh.CertAlgoRSASHA512v01, "(key) " + ssh.CertAlgoED25519v01} {
@@ -36,6 +38,37 @@ func TestAudit(t *testing.T) {
 	}
 	if t.Failed() || strings.Contains(report, "[fail]") || strings.Contains(report, "sha1") {
 		t.Errorf("ssh-audit reports:\n%s", report)
+	}
+}
+
+func TestCipherDependsOnClient(t *testing.T) {
+	b := newFixture(t, "s1", "s2")
+	b.startSSHD("", b.servers...)
+	g := b.startGateway(func(g *gateway) { g.prepare = func(a *login.Acceptor) { a.WaitForAlgorithms(time.Minute) } })
+	cipherOf := func(ciphers ...string) string {
+		config := b.keys.ClientConfig()
+		config.Ciphers = ciphers
+		c := must(b.dial(g.address, config))
+		defer c.Close()
+		return c.Conn.(ssh.AlgorithmsConnMetadata).Algorithms().Read.Cipher
+	}
+	const chacha, ctr, gcm = ssh.CipherChaCha20Poly1305, ssh.CipherAES128CTR, ssh.CipherAES256GCM
+	for want, list := range map[string][]string{gcm: {chacha, ctr, gcm}, chacha: {chacha, ctr}, ctr: {ctr}} {
+		if got := cipherOf(list...); got != want {
+			t.Errorf("a client with %q uses %s, want %s", list, got, want)
+		}
+	}
+}
+
+// Some clients send their algorithms only when they have those of the server.
+func TestClientThatWaitsGetsAllCiphers(t *testing.T) {
+	b := newFixture(t)
+	g := b.startGateway(func(g *gateway) { g.prepare = func(a *login.Acceptor) { a.WaitForAlgorithms(time.Millisecond) } })
+	socket := must(b.client.Dial(b.ctx, "tcp", g.address))
+	defer socket.Close()
+	names := must(login.OfferedBy(socket))
+	if !slices.Contains(names, ssh.CipherChaCha20Poly1305) || !slices.Contains(names, ssh.CipherAES128CTR) {
+		t.Errorf("the gateway offers %q", names)
 	}
 }
 

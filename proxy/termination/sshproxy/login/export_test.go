@@ -1,6 +1,9 @@
 package login
 
-import "time"
+import (
+	"net"
+	"time"
+)
 
 // For the tests with a real sshd. They are in package login_test, because package rig imports this one.
 
@@ -24,3 +27,13 @@ func (a *Acceptor) FreezeGuesses() {
 
 // GiveUpAtOnce makes a login fail when a server has turned it away twice.
 func (a *Acceptor) GiveUpAtOnce() { a.busyTimeout = 0 }
+
+// WaitForAlgorithms sets how long the gateway waits for a client's algorithms, whatever the processor has.
+func (a *Acceptor) WaitForAlgorithms(limit time.Duration) { a.offerTimeout = limit }
+
+// OfferedBy returns the algorithms that a server offers to a client which sends only its version.
+func OfferedBy(server net.Conn) ([]string, error) {
+	var offer keyExchangeInit
+	err := offer.request(server)
+	return offer.names(), err
+}

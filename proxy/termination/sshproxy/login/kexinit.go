@@ -13,7 +13,7 @@ import (
 	"golang.org/x/crypto/ssh"
 )
 
-// maxGreeting limits the total size in bytes of a server's lines up to its version, plus its first packet.
+// maxGreeting limits the total size in bytes of a peer's lines up to its version, plus its first packet.
 const maxGreeting = 64 << 10
 
 // keyExchangeInit is the beginning of SSH_MSG_KEXINIT (RFC 4253, 7.1). The SSH library does not expose a peer's message.
@@ -27,13 +27,13 @@ type keyExchangeInit struct {
 
 // request reads a server's message from a new connection.
 func (k *keyExchangeInit) request(socket net.Conn) error {
-	if _, err := io.WriteString(socket, version+"\r\n"); err != nil {
+	if _, err := io.WriteString(socket, versionLine); err != nil {
 		return err
 	}
 	return k.parse(socket)
 }
 
-// parse reads the message from the first bytes of a server, which are not encrypted yet (RFC 4253, 4.2 and 6).
+// parse reads the message from the first bytes of a peer, which are not encrypted yet (RFC 4253, 4.2 and 6).
 func (k *keyExchangeInit) parse(stream io.Reader) (err error) {
 	greeting := bufio.NewReader(io.LimitReader(stream, maxGreeting))
 	for line := ""; !strings.HasPrefix(line, "SSH-"); {

@@ -1,6 +1,7 @@
 package login
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"crypto/rand"
@@ -15,9 +16,9 @@ import (
 	"time"
 
 	"golang.org/x/crypto/ssh"
-	"golang.org/x/sys/unix"
 
 	"sttcp/proxy/support/clientnet"
+	"sttcp/proxy/support/rawio"
 	"sttcp/proxy/termination"
 )
 
@@ -51,19 +52,31 @@ var (
 // preAuthConn limits the bytes and the CPU time that a client can consume before it has logged in.
 type preAuthConn struct {
 	net.Conn
+	bulk      *rawio.Conn  // the same socket; it reads only after the login, because strangers must not hold its large buffers
+	early     bytes.Buffer // what peekAlgorithms has read, and the SSH library has not
 	client    termination.Client
 	isFree    atomic.Bool // the login has ended
 	hasSigned atomic.Bool
 	hasKeys   atomic.Bool // the first key exchange is complete
 	received  int
+
+	hasSentVersion bool // peekAlgorithms has done that for the SSH library
+}
+
+func newPreAuthConn(client termination.Client) *preAuthConn {
+	return &preAuthConn{Conn: client.Conn(), bulk: rawio.NewConn(client.Conn()), client: client}
 }
 
 func (c *preAuthConn) Read(b []byte) (int, error) {
 	if c.isFree.Load() {
-		return c.Conn.Read(b)
+		return c.bulk.Read(b)
 	}
 	c.client.ReleaseProcessor()
-	n, err := c.Conn.Read(b)
+	n, err := c.early.Read(b)
+	if errors.Is(err, io.EOF) {
+		c.early = bytes.Buffer{}
+		n, err = c.Conn.Read(b)
+	}
 	c.received += n
 	isInVersion := len(b) == 1 // the library reads that line byte by byte
 	switch {
@@ -85,14 +98,17 @@ func (c *preAuthConn) Read(b []byte) (int, error) {
 // deliberately announced a tiny MSS.
 func (c *preAuthConn) Write(b []byte) (n int, err error) {
 	if c.hasKeys.Load() {
-		return c.Conn.Write(b)
+		return c.bulk.Write(b)
+	}
+	if c.hasSentVersion && string(b) == versionLine {
+		return len(b), nil
 	}
 	raw, err := c.client.Conn().SyscallConn()
 	if err != nil {
 		return 0, err
 	}
 	err = raw.Write(func(fd uintptr) (isDone bool) {
-		n, _ = unix.SendmsgN(int(fd), b, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL) // n is 0 after an error
+		n, _ = rawio.Send(fd, b) // n is 0 after an error
 		return true
 	})
 	if err == nil && n < len(b) {

@@ -294,6 +294,21 @@ func TestTrustAfterCrash(t *testing.T) {
 	g2.wantTakeover(t, replica.TrustAll)
 }
 
+// Gossip may give a gateway up early. That must not shorten the outage which the standby tolerates.
+func TestToleratedOutage(t *testing.T) {
+	g1, g2 := connectPair(t, nil)
+	eventually(t, "renewals", func() bool { return g1.requests.Load() > 2 })
+	began := time.Now()
+	g1.isDeaf.Store(true)
+	g2.addressReplies.Store(false)
+	eventually(t, "the end of the pledge", func() bool { return !g2.holdsSyncPromise() })
+	g2.nodeDown("g1")
+	g2.wantTakeover(t, replica.TrustAll)
+	if took, least := time.Since(began), g2.toleratedOutage()-g2.timing().Heartbeat; took < least {
+		t.Errorf("the takeover came after %v, want at least %v", took, least)
+	}
+}
+
 func TestTrustAfterDaemonEnds(t *testing.T) {
 	g1, g2 := connectPair(t, nil)
 	eventually(t, "a pledge", g2.holdsSyncPromise)

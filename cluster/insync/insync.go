@@ -76,6 +76,9 @@ func (t *StandbySyncTracker) IsInForce(now time.Time) bool { return now.Before(t
 // the answer to its next request is late when three eighths of that time have passed.
 func (t *StandbySyncTracker) IsOverdue(now time.Time) bool { return t.until.Sub(now) < t.c.Length*5/8 }
 
+// RenewalDueAt returns when the standby requests the renewal of the last sync promise. If none comes, the giver has been unreachable since then.
+func (t *StandbySyncTracker) RenewalDueAt() time.Time { return t.until.Add(-t.c.Length * 3 / 4) }
+
 // Accept records a sync promise of the only gateway that serves the shard. The caller has applied all updates that preceded it. Its length
 // is measured from the request, because the answer may have been delayed arbitrarily.
 func (t *StandbySyncTracker) Accept(node string, askedAt time.Time, length time.Duration) {

@@ -1,0 +1,46 @@
+package cluster
+
+import (
+	"time"
+
+	"sttcp/cluster/insync"
+	"sttcp/cluster/role"
+)
+
+// This file decides how long the active gateway may be unreachable. Gossip gives a node up after 0.4 to 0.8 leases, depending on when it
+// happens to probe. A standby in sync notices the silence earlier, so it tolerates a fixed time instead. Gossip must still agree.
+
+// minSilentChecks keeps a short cluster.timing from letting a few lost packets cause a takeover.
+const minSilentChecks = 3
+
+// toleratedOutage returns the time for which the active gateway may be unreachable. With `timing: lan`, the takeover then comes just
+// before a Linux endpoint's third retransmission. The fourth would follow only after 1.7 s.
+func (m *LocalNode) toleratedOutage() time.Duration { return m.timing().Lease * 7 / 10 }
+
+// judgeSilence counts a check without a reply, in a series that began while gossip still had the active gateway. It reports
+// the series to the election when the outage is known to be longer than toleratedOutage.
+func (e *ShardElection) judgeSilence(checkTimeout time.Duration) {
+	if e.silentChecks++; e.silentChecks == 1 {
+		e.watch(func(w *insync.StandbySyncTracker) { e.silentSince = w.RenewalDueAt() })
+		if e.repliedAt.After(e.silentSince) {
+			e.silentSince = e.repliedAt
+		}
+	}
+	left := e.silentSince.Add(e.m.toleratedOutage()).Sub(now())
+	if left >= checkTimeout || e.silentChecks < minSilentChecks || !query(e, (*role.StateMachine).MustCheckAddress) {
+		return
+	}
+	time.Sleep(left)
+	// The outage may have ended since the last check sent its ARP request. A whole further check would lengthen every pause.
+	e.localShard.RemoveNeighbours()
+	last := &probeRound{timeout: checkTimeout / 5, member: e.m}
+	isTaken := last.anySucceeds(e.addressTries(last))
+	e.silentChecks = 0
+	if e.m.ctx.Err() != nil { // the attempts were cancelled
+		return
+	}
+	e.notify(func(machine *role.StateMachine) {
+		machine.SetAddressReply(now(), false)
+		machine.SetAddressReply(now(), isTaken)
+	})
+}

@@ -542,6 +542,34 @@ func TestRefusalOfSpareLeavesSilentServer(t *testing.T) {
 	}
 }
 
+// A new client leaves a silent server as soon as that is down, and not only when somebody repeats a SYN.
+func TestOpeningLeavesServerThatIsDown(t *testing.T) {
+	for _, stateful := range []bool{false, true} {
+		d := newOpeningPacketTest(t, stateful)
+		d.receive(leg1, packetTestSYNACK)
+		if d.command(commandRecheck, 0); d.clientGets(flagSYN) {
+			t.Errorf("stateful is %t: the connection has left a server that is up", stateful)
+		}
+		d.step.policy.not_up = 1 << leg0
+		if d.command(commandRecheck, 0); d.clientGets(flagSYN) == stateful {
+			t.Errorf("stateful is %t: the client gets %+v", stateful, d.sent(clientEnd))
+		}
+	}
+}
+
+func TestOpeningMovesToSpareThatIsUp(t *testing.T) {
+	for notUp, moves := range map[u8]bool{0: false, 1 << leg0: true, 1 << leg1: false, 1<<leg0 | 1<<leg1: false} {
+		d := &packetTest{t: t}
+		d.step.choice.legs, d.step.choice.spare = 1<<leg0, 1<<leg1
+		initConn(&d.conn, 0)
+		d.receive(clientEnd, packetTestSYN)
+		d.step.policy.not_up = notUp
+		if d.command(commandRecheck, 0); (d.sent(leg1) != nil) != moves {
+			t.Errorf("not up: %b; the spare gets %+v", notUp, d.sent(leg1))
+		}
+	}
+}
+
 // A further server replaces only a leg that has got nowhere, and never the last silent one. See replaceable_leg().
 func TestReplaceableLeg(t *testing.T) {
 	type input struct {

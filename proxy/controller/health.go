@@ -62,7 +62,7 @@ func (l serviceList) passOnHealth(machine *servers.Group) {
 func (l serviceList) recordHealthElsewhere(machine *servers.Group) {
 	for _, s := range l {
 		for server := range s.Servers {
-			s.health.SetUpElsewhere(server, !machine.IsDown(s.Index, server))
+			s.health.SetUpElsewhere(server, machine.Health(s.Index, server).Up)
 		}
 	}
 }

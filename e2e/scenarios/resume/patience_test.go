@@ -83,6 +83,39 @@ func TestRequestAtServerThatIsCutOff(t *testing.T) {
 	})
 }
 
+// The probes begin at the first failed check, so they need not wait until the server is down. Here it never is.
+func TestProbesBeginAtFirstFailedCheck(t *testing.T) {
+	t.Parallel()
+	v := newFixture(t, "health: {fall: 100000}")
+	r := &fileRequest{size: 600, query: "stall=head"}
+	v.send(r)
+	v.cutOff(v.waitExecutor(r))
+	v.checkResult(r, theFile)
+}
+
+// The successor does not know the request, so it cannot retry it. The client must not wait forever, but outlasts a short outage.
+func TestServerIsCutOffWithGateway(t *testing.T) {
+	t.Parallel()
+	for name, returns := range map[string]bool{"for good": false, "for a moment": true} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			s := newStore(t, rig.Service{}, "g1", "g2")
+			s.FindActive()
+			c, id, server := s.begin("GET", "work=2s")
+			s.WaitReplicated(c)
+			repair, err := server.Isolate()
+			s.Must(err)
+			s.Cause(rig.CutOff, s.Gateway.Host)
+			s.FollowTakeover()
+			if returns {
+				s.Must(repair(), readReceipt(c, id))
+			} else if err := readReceipt(c, id); !errors.Is(err, unix.ECONNRESET) {
+				t.Errorf("the client got %v, want a reset", err)
+			}
+		})
+	}
+}
+
 // If no server answers, the gateway itself may be cut off. A write then waits for its server, as on a direct connection.
 func TestWriteOutlastsOutage(t *testing.T) {
 	t.Parallel()

@@ -11,6 +11,7 @@ import (
 
 // TestFullConntrackTable checks that a full table excuses a failed check only while the server acknowledges the watch's keep-alives.
 func TestFullConntrackTable(t *testing.T) {
+	labtest.NeedRoot(t) // for the socket filter
 	p := newProgram(t, func(openedAt time.Time) time.Time { return openedAt.Add(time.Hour) })
 	m, breaks := watchProgram(t, p)
 	p.awaitConnections(t, 2, breaks)

@@ -14,6 +14,7 @@ import (
 
 // silentPort returns a port that drops each SYN.
 func silentPort(t *testing.T) netip.AddrPort {
+	labtest.NeedRoot(t) // recent kernels require it for a filter on a TCP socket
 	var config net.ListenConfig
 	config.SetMultipathTCP(false) // MPTCP has no socket filters
 	l, err := config.Listen(t.Context(), "tcp", "127.0.0.1:0")

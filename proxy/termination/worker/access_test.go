@@ -21,7 +21,7 @@ func TestClientRates(t *testing.T) {
 			}
 		}
 		if got != want {
-			t.Fatalf("%v has got %d of 10 connections, want %d", client, got, want)
+			t.Fatalf("%v got %d of 10 connections, want %d", client, got, want)
 		}
 	}
 	first, late := netip.MustParseAddr("10.0.0.0"), netip.MustParseAddr("192.0.2.1")

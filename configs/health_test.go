@@ -34,14 +34,14 @@ func TestTimeoutsOfChecks(t *testing.T) {
 		"health: {interval: 3s}":                        "200ms of 200ms",
 		"health: {connect_timeout: 1s}":                 "1s of 1s",
 		"health: {send: a}":                             "200ms of 200ms",
-		"health: {send: a, expect: b}":                  "250ms of 2s",
+		"health: {send: a, expect: b}":                  "200ms of 2s",
 		"health: {expect: b, interval: 10ms}":           "200ms of 2s",
 		"health: {expect: b, interval: 5s}":             "2s of 2s",
 		"health: {expect: b, timeout: 1s}":              "1s of 1s",
 		"health: {expect: b, connect_timeout: 1s}":      "1s of 2s",
-		"health: {tls: {verify: none}}":                 "250ms of 2s",
+		"health: {tls: {verify: none}}":                 "200ms of 2s",
 		"health: {timeout: 5s, connect_timeout: 100ms}": "100ms of 5s",
-		"protocol: redis":                               "250ms of 2s",
+		"protocol: redis":                               "200ms of 2s",
 		"stateful: true":                                "1.2s of 1.2s",
 		"stateful: true\n        protocol: redis":       "1.2s of 10s",
 		"stateful: true\n        health: {timeout: 5s}": "1.2s of 5s",
@@ -62,7 +62,7 @@ func TestIdleForEver(t *testing.T) {
 func TestHTTPCheck(t *testing.T) {
 	h := service(t, "protocol: redis", "health: {http: {}}").Health
 	equal(t, "defaults, without the profile's check", h, Health{
-		Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, ConnectTimeout: 250 * time.Millisecond, Rise: 2, Fall: 2, Watch: true,
+		Interval: 200 * time.Millisecond, Timeout: 2 * time.Second, ConnectTimeout: 200 * time.Millisecond, Rise: 2, Fall: 2, Watch: true,
 		HTTP: &HTTPCheck{Method: "OPTIONS", Path: "/", Status: "200-399"},
 	})
 	statusCodes := service(t, "health: {http: {status: '200-204, 401'}}").Health.HTTP.Status

@@ -77,7 +77,11 @@ func check(ctx context.Context, cfg Config, addr netip.AddrPort) (captured strin
 	if cfg.ConnectsOnly() {
 		d = halfopen.Dialer(d)
 	}
-	conn, err := dial(ctx, d, addr)
+	connect := dial
+	if cfg.repeatsSYN {
+		connect = dialTwice
+	}
+	conn, err := connect(ctx, d, addr)
 	if err != nil {
 		return "", fmt.Errorf("connect: %w", err)
 	}

@@ -49,7 +49,8 @@ type Config struct {
 	TLS                 *tls.Config           // nil: plaintext
 	Dialer              net.Dialer            // opens the connections; its Control can set the source address
 
-	onConnect func(*net.TCPConn) // called after the TCP handshake; may be nil
+	repeatsSYN bool               // see dialTwice
+	onConnect  func(*net.TCPConn) // called after the TCP handshake; may be nil
 	// isSilentOnOldConns reports whether a server has stopped answering on connections that are already open; may be nil.
 	isSilentOnOldConns func(server int) bool
 	// getsOnlyHandshake reports whether a server has `check: false`; may be nil.
@@ -103,6 +104,7 @@ type target struct {
 	options   atomic.Pointer[conn.TCPOptions] // see Monitor.TCPOptions
 	requested chan struct{}                   // signals that CheckNow was called
 	answers   atomic.Int64                    // consecutive regular requests that passed at addr, with no failed check in between
+	failures  atomic.Int64                    // consecutive failed checks
 	askedAt   time.Time                       // beginning of the last request; owned by the server's goroutine
 	mss       mssCheck                        // owned by the server's goroutine
 	Schedule                                  // owned by the server's goroutine while it runs
@@ -112,6 +114,7 @@ type target struct {
 func (t *target) check(ctx context.Context, cfg Config) (captured string, err error) {
 	var shown handshake
 	cfg.onConnect = shown.read
+	cfg.repeatsSYN = t.failures.Load() < int64(cfg.Fall) // a dead machine with many services would otherwise cost twice as much
 	addr := *t.addr.Load()
 	captured, err = check(ctx, cfg, addr)
 	if shown.options.IsKnown() {
@@ -119,6 +122,15 @@ func (t *target) check(ctx context.Context, cfg Config) (captured string, err er
 		t.options.Store(&conn.TCPOptions{MSS: mss, Flags: shown.options.Flags, AnnouncesLess: mss > shown.options.MSS})
 	}
 	return captured, err
+}
+
+// count records the result of a check in failures.
+func (t *target) count(r Result) {
+	if r.Err == nil {
+		t.failures.Store(0)
+	} else if r.IsRegular {
+		t.failures.Add(1)
+	}
 }
 
 // New returns a checker for the servers at addrs. Results identify a server by its index in addrs. report is called with each
@@ -129,7 +141,7 @@ func New(cfg Config, addrs []netip.AddrPort, report func(Result)) *Checker {
 		return c.targets[server].check(ctx, cfg)
 	}
 	c.connect = func(ctx context.Context, server int) error {
-		_, err := c.targets[server].check(ctx, Config{Timeout: cfg.ConnectTimeout, Dialer: cfg.Dialer})
+		_, err := c.targets[server].check(ctx, Config{Timeout: cfg.ConnectTimeout, Fall: cfg.Fall, Dialer: cfg.Dialer})
 		return err
 	}
 	c.ctx, c.cancel = context.WithCancel(context.Background())
@@ -231,6 +243,7 @@ func (c *Checker) run(server int, times timetable) {
 			continue
 		}
 		excused = 0
+		t.count(r)
 		if r.IsRegular {
 			t.Due.Time = times.after(r.Began)
 		}

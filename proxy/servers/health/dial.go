@@ -53,6 +53,35 @@ func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, err
 	return conn, err
 }
 
+// dialTwice is like dial, but opens a second connection if the first is still unanswered after two thirds of d.Timeout. The kernel
+// would repeat a lost SYN only after a second, so a single packet would decide the check. The first attempt continues meanwhile,
+// because the server may merely be distant.
+func dialTwice(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	retried := make(chan net.Conn, 1)
+	retry := time.AfterFunc(d.Timeout*2/3, func() {
+		conn, err := d.DialContext(ctx, "tcp", addr.String())
+		retried <- conn
+		if err == nil {
+			cancel()
+		}
+	})
+	first, err := dial(ctx, d, addr)
+	if retry.Stop() {
+		return first, err
+	}
+	cancel()
+	second := <-retried
+	if second == nil {
+		return first, err
+	}
+	if first != nil {
+		_ = first.Close()
+	}
+	return second, nil
+}
+
 // socketCopy is a duplicate of a socket's descriptor.
 type socketCopy struct {
 	fd       int // -1: none

@@ -1,8 +1,10 @@
 package health
 
 import (
+	"errors"
 	"net"
 	"net/netip"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -22,12 +24,17 @@ func silentPort(t *testing.T) netip.AddrPort {
 	t.Cleanup(func() { l.Close() })
 	raw, err := l.(*net.TCPListener).SyscallConn()
 	labtest.Must(t, err)
-	dropAll := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET}}
-	labtest.Must(t, raw.Control(func(fd uintptr) {
-		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, dropAll)
-	}))
-	labtest.Must(t, err)
+	labtest.Must(t, dropAll(raw))
 	return l.Addr().(*net.TCPAddr).AddrPort()
+}
+
+// dropAll makes a socket drop each packet that arrives.
+func dropAll(raw syscall.RawConn) (err error) {
+	filter := &unix.SockFprog{Len: 1, Filter: &unix.SockFilter{Code: unix.BPF_RET}}
+	controlErr := raw.Control(func(fd uintptr) {
+		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter)
+	})
+	return errors.Join(controlErr, err)
 }
 
 func TestKernelConfirmsSilence(t *testing.T) {
@@ -63,4 +70,57 @@ func TestCompletedHandshakeIsNoSilence(t *testing.T) {
 	if socket.awaitsSYNACK() {
 		t.Error("an answered SYN counts as unanswered")
 	}
+}
+
+// A check passes if only its first SYN is lost. The timeout is below the second after which the kernel would repeat that SYN.
+func TestSecondSYN(t *testing.T) {
+	labtest.NeedRoot(t)
+	addr, _ := serve(t, "127.0.0.1:0", nil)
+	for name, tc := range map[string]struct {
+		failures, lost int // checks that have failed before; attempts that get no reply
+		attempts       int
+		passes         bool
+	}{
+		"nothing is lost":       {0, 0, 1, true},
+		"the first SYN is lost": {1, 1, 2, true},
+		"both SYNs are lost":    {1, 2, 2, false},
+		"the server is down":    {2, 1, 1, false},
+	} {
+		var attempts atomic.Int64
+		cfg := Config{Timeout: 900 * ms, Fall: 2}
+		cfg.Dialer.Control = func(_, _ string, raw syscall.RawConn) error {
+			if int(attempts.Add(1)) > tc.lost {
+				return nil
+			}
+			return dropAll(raw)
+		}
+		c := New(cfg, []netip.AddrPort{addr}, nil)
+		for range tc.failures {
+			c.targets[0].count(Result{Err: errInterrupted, IsRegular: true})
+		}
+		_, err := c.check(t.Context(), 0)
+		if got := int(attempts.Load()); (err == nil) != tc.passes || got != tc.attempts {
+			t.Errorf("%s: %d attempts, and the error %v", name, got, err)
+		}
+		c.Close()
+	}
+}
+
+// The first attempt stays valid after the second has begun, so the whole timeout is available for a round trip.
+func TestDistantServerPassesCheck(t *testing.T) {
+	labtest.NeedRoot(t)
+	addr, _ := serve(t, "127.0.0.1:0", nil)
+	var attempts atomic.Int64
+	hasRetried := make(chan struct{})
+	d := net.Dialer{Timeout: 3 * time.Second, Control: func(_, _ string, raw syscall.RawConn) error {
+		if attempts.Add(1) == 1 {
+			<-hasRetried
+			return nil
+		}
+		defer close(hasRetried)
+		return dropAll(raw)
+	}}
+	conn, err := dialTwice(t.Context(), d, addr)
+	labtest.Must(t, err)
+	conn.Close()
 }

@@ -5,6 +5,7 @@ import (
 
 	"sttcp/cluster/insync"
 	"sttcp/cluster/role"
+	"sttcp/configs"
 )
 
 // This file decides how long the active gateway may be unreachable. Gossip gives a node up after 0.4 to 0.8 leases, depending on when it
@@ -13,28 +14,32 @@ import (
 // minSilentChecks keeps a short cluster.timing from letting a few lost packets cause a takeover.
 const minSilentChecks = 3
 
-// toleratedOutage returns the time for which the active gateway may be unreachable. With `timing: lan`, the takeover then comes just
-// before a Linux endpoint's third retransmission. The fourth would follow only after 1.7 s.
-func (m *LocalNode) toleratedOutage() time.Duration { return m.timing().Lease * 7 / 10 }
+// toleratedOutage returns the time for which the active gateway may be unreachable. It is also the length of a lease, so a stateful
+// service need not wait longer. With `timing: lan`, the takeover then comes just before a Linux endpoint's third retransmission, at
+// 0.85 s. The fourth would follow only after 1.7 s, and the gateway has no safe way to hasten it (docs/design/cluster.md).
+func toleratedOutage(timing configs.Timing) time.Duration { return timing.Lease * 72 / 100 }
+
+// RestartGrace returns how long a host keeps a virtual IP with a limited lifetime after its daemon has crashed.
+func RestartGrace(timing configs.Timing) time.Duration { return role.Lifetime(toleratedOutage(timing)) }
 
 // judgeSilence counts a check without a reply, in a series that began while gossip still had the active gateway. It reports
 // the series to the election when the outage is known to be longer than toleratedOutage.
-func (e *ShardElection) judgeSilence(checkTimeout time.Duration) {
+func (e *ShardElection) judgeSilence() {
+	timeout := e.m.addressTimeout()
 	if e.silentChecks++; e.silentChecks == 1 {
 		e.watch(func(w *insync.StandbySyncTracker) { e.silentSince = w.RenewalDueAt() })
 		if e.repliedAt.After(e.silentSince) {
 			e.silentSince = e.repliedAt
 		}
 	}
-	left := e.silentSince.Add(e.m.toleratedOutage()).Sub(now())
-	if left >= checkTimeout || e.silentChecks < minSilentChecks || !query(e, (*role.StateMachine).MustCheckAddress) {
+	left := e.silentSince.Add(toleratedOutage(e.m.timing())).Sub(now())
+	if left >= timeout || e.silentChecks < minSilentChecks || !query(e, (*role.StateMachine).MustCheckAddress) {
 		return
 	}
 	time.Sleep(left)
 	// The outage may have ended since the last check sent its ARP request. A whole further check would lengthen every pause.
 	e.localShard.RemoveNeighbours()
-	last := &probeRound{timeout: checkTimeout / 5, member: e.m}
-	isTaken := last.anySucceeds(e.addressTries(last))
+	isTaken := e.hasAddressReply(timeout / 5)
 	e.silentChecks = 0
 	if e.m.ctx.Err() != nil { // the attempts were cancelled
 		return

@@ -14,13 +14,20 @@ import (
 
 const (
 	syncPromiseHeartbeats = 2 // the length of a sync promise, in heartbeats
+	// minSyncPromise leaves a busy standby the time to notice a dead gateway before the sync promise expires. Otherwise it would
+	// distrust its backups, and the clients of a primary that has died with the gateway would have to wait for that server.
+	minSyncPromise = 200 * time.Millisecond
 	// propagationDelay is how long after ConnTableSync.SyncPromise a packet on another CPU may still act on the previous value.
 	propagationDelay = 10 * time.Millisecond
 )
 
 func (m *LocalNode) syncPromiseLength() time.Duration {
-	return syncPromiseHeartbeats * m.timing().Heartbeat
+	return max(minSyncPromise, syncPromiseHeartbeats*m.timing().Heartbeat)
 }
+
+// renewalInterval returns the time between a standby's requests for a sync promise. The standby knows only this precisely when an outage
+// has begun, so each takeover is up to this much later than necessary.
+func (m *LocalNode) renewalInterval() time.Duration { return m.syncPromiseLength() / 16 }
 
 // endOfSyncPromise returns the time until which this gateway must keep a sync promise that it gives now. As with the lease, the margin for
 // clock drift is 10%.

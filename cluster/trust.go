@@ -18,7 +18,9 @@ const LogDistrust = "open connections may lose their backups in this takeover"
 
 func (m *LocalNode) newWatch() *insync.StandbySyncTracker {
 	// The result of a check arrives one timeout after its SYN, and the next result one timeout later.
-	return insync.New(insync.Config{Length: m.syncPromiseLength(), MaxGap: m.syncPromiseLength() + 2*m.checkTimeout()})
+	return insync.New(insync.Config{
+		Length: m.syncPromiseLength(), Renewal: m.renewalInterval(), MaxGap: m.syncPromiseLength() + 2*m.checkTimeout(),
+	})
 }
 
 // watch calls f with the election's lock held.
@@ -35,7 +37,7 @@ func (m *LocalNode) watchAll(event func(*insync.StandbySyncTracker)) {
 
 // renewSyncPromises asks for sync promises until the node is closed. It is not part of checkLoop, where the check of one dead gateway would
 // delay the requests to the others.
-func (m *LocalNode) renewSyncPromises() { m.onEachTick(m.askForSyncPromises) }
+func (m *LocalNode) renewSyncPromises() { m.every(m.renewalInterval(), m.askForSyncPromises) }
 
 // askForSyncPromises sends a request to each gateway whose sync promise this gateway needs, unless the last request is unanswered. So a
 // standby that falls behind in the stream does not keep the active gateway waiting.

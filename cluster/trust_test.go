@@ -304,7 +304,7 @@ func TestToleratedOutage(t *testing.T) {
 	eventually(t, "the end of the pledge", func() bool { return !g2.holdsSyncPromise() })
 	g2.nodeDown("g1")
 	g2.wantTakeover(t, replica.TrustAll)
-	if took, least := time.Since(began), g2.toleratedOutage()-g2.timing().Heartbeat; took < least {
+	if took, least := time.Since(began), toleratedOutage(g2.timing())-g2.timing().Heartbeat; took < least {
 		t.Errorf("the takeover came after %v, want at least %v", took, least)
 	}
 }

@@ -17,7 +17,8 @@ import (
 
 // Config has the timers of a StandbySyncTracker.
 type Config struct {
-	Length time.Duration // duration of a sync promise
+	Length  time.Duration // duration of a sync promise
+	Renewal time.Duration // time between two requests for a sync promise; at most a quarter of Length
 	// MaxGap is how long evidence stays valid without another check. While a standby hangs or is cut off, the active gateway may return, or
 	// a third gateway may take over, and fail in turn.
 	MaxGap time.Duration
@@ -72,12 +73,13 @@ func (t *StandbySyncTracker) Giver() string { return t.giver }
 // IsInForce reports whether the sync promise has not expired yet.
 func (t *StandbySyncTracker) IsInForce(now time.Time) bool { return now.Before(t.until) }
 
-// IsOverdue reports whether the sync promise should have been renewed by now. A standby requests a renewal four times per Config.Length, so
-// the answer to its next request is late when three eighths of that time have passed.
-func (t *StandbySyncTracker) IsOverdue(now time.Time) bool { return t.until.Sub(now) < t.c.Length*5/8 }
+// IsOverdue reports whether the answer to the request for a renewal is late.
+func (t *StandbySyncTracker) IsOverdue(now time.Time) bool {
+	return now.Sub(t.RenewalDueAt()) > t.c.Length/8
+}
 
 // RenewalDueAt returns when the standby requests the renewal of the last sync promise. If none comes, the giver has been unreachable since then.
-func (t *StandbySyncTracker) RenewalDueAt() time.Time { return t.until.Add(-t.c.Length * 3 / 4) }
+func (t *StandbySyncTracker) RenewalDueAt() time.Time { return t.until.Add(t.c.Renewal - t.c.Length) }
 
 // Accept records a sync promise of the only gateway that serves the shard. The caller has applied all updates that preceded it. Its length
 // is measured from the request, because the answer may have been delayed arbitrarily.

@@ -9,7 +9,7 @@ import (
 
 const length = 400 // milliseconds, like all times in these tests
 
-var lan = Config{Length: length * time.Millisecond, MaxGap: 600 * time.Millisecond}
+var lan = Config{Length: length * time.Millisecond, Renewal: length / 4 * time.Millisecond, MaxGap: 600 * time.Millisecond}
 
 func at(ms int) time.Time { return time.Unix(1000, 0).Add(time.Duration(ms) * time.Millisecond) }
 

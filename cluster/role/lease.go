@@ -16,6 +16,8 @@ const (
 	// restartLeases is the length of the extended lease that covers a planned restart of the daemon, in lease periods. BGP's graceful
 	// restart (RFC 4724) is based on the same idea.
 	restartLeases = 5
+	// renewalsPerLease is how often a holder renews within the length of a lease, so that a daemon may stall for most of that time.
+	renewalsPerLease = 8
 	// retriesPerHeartbeat is how often per heartbeat a gateway without the lease may ask for it. It asks more often than a
 	// holder renews, so that it gets the lease soon after the holder relinquishes it.
 	retriesPerHeartbeat = 8
@@ -211,9 +213,9 @@ func (m *StateMachine) requestLease(now time.Time) Effect {
 	if !m.wantsLease() {
 		return nil
 	}
-	interval := m.c.Heartbeat
+	interval := min(m.c.Heartbeat, m.c.LeaseLength/renewalsPerLease)
 	if !m.holdsLease(now) {
-		interval /= retriesPerHeartbeat
+		interval = m.c.Heartbeat / retriesPerHeartbeat
 	}
 	if now.Sub(m.requestedAt) < interval {
 		return nil

@@ -17,10 +17,11 @@ import (
 	"sttcp/cluster/lease"
 )
 
-// Config describes a shard on one node. Timeout is also the length of a lease.
+// Config describes a shard on one node.
 type Config struct {
 	election.Config
-	Lease lease.Config // only used with NeedsLease
+	Lease       lease.Config  // only used with NeedsLease
+	LeaseLength time.Duration // at most Timeout
 }
 
 // InheritedState is what the previous daemon left on the host.
@@ -60,7 +61,7 @@ type StateMachine struct {
 func New(c Config, left InheritedState, now time.Time) *StateMachine {
 	m := &StateMachine{
 		StateMachine: election.New(c.Config, left.HasAddress, left.Term, now), c: c,
-		isServing: left.HasAddress, savedTerm: left.Term, peers: map[string]peerAddressState{}, leaseLength: c.Timeout,
+		isServing: left.HasAddress, savedTerm: left.Term, peers: map[string]peerAddressState{}, leaseLength: c.LeaseLength,
 	}
 	if left.HasAddress && left.Lifetime != Unlimited {
 		m.expiresAt = now.Add(left.Lifetime)

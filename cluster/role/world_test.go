@@ -204,7 +204,7 @@ func (w *world) start(h *host) {
 			left.Lifetime = Unlimited
 		}
 		m := New(Config{
-			Self: h.name, Gateways: w.names, NeedsLease: true, Heartbeat: heartbeat, Timeout: leaseTime,
+			Self: h.name, Gateways: w.names, NeedsLease: true, Heartbeat: heartbeat, Timeout: leaseTime, LeaseLength: leaseTime * 72 / 100,
 			Lease: lease.Config{Node: h.name, Daemon: lease.DaemonID(w.Uint32()), Shard: c.name, Scope: c.scope(), Voters: w.names, Merge: merge},
 		}, left, now)
 		for _, other := range w.hosts {

@@ -108,9 +108,10 @@ cluster:
   # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key}
   secret_file: /etc/sttcp/cluster.key  # (required)
 
-  # How quickly the cluster notices a failed node. `heartbeat` is how often a gateway renews its lease, and `lease` is how long a
-  # lease lasts. The presets are `fast` (50ms and 250ms), `lan` (200ms and 1s) and `wan` (1s and 5s). Shorter times give a faster
-  # takeover, but a busy node is more easily mistaken for a dead node.
+  # How quickly the cluster notices a failed node. `heartbeat` is how often the nodes probe each other. A standby takes over when
+  # the active gateway has been unreachable for 72 % of `lease`, which is also how long a grant of the voters lasts. The presets
+  # are `fast` (50ms and 250ms), `lan` (200ms and 1s) and `wan` (1s and 5s). Shorter times give a faster takeover, but a busy node
+  # is more easily mistaken for a dead node.
   # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, timing: {heartbeat: 500ms, lease: 3s}}
   timing: lan  # (default)
 
@@ -437,9 +438,9 @@ virtual_ips:  # (none)
 
           # The time between two health checks, like `inter` in HAProxy. Unless you write this key or the service is stateful, the
           # default check of `protocol: http` sends its request only every 2 s, and makes plain TCP handshakes in between.
-          # Default: `250ms`; `1s` for the check of `protocol: ftp`
+          # Default: `200ms`; `1s` for the check of `protocol: ftp`
           # Example: health: {interval: 2s}
-          interval: 250ms  # (default)
+          interval: 200ms  # (default)
 
           # A health check fails if it takes longer than this in total.
           # Default: `200ms` for a TCP handshake, and `2s` if the check waits for a response. In a stateful service, `1.2s` and
@@ -448,7 +449,7 @@ virtual_ips:  # (none)
           timeout: 200ms  # (default)
 
           # The part of `health.timeout` that the TCP handshake may take. A short limit finds a dead machine early, while a busy
-          # program still has time to respond.
+          # program still has time to respond. After two thirds of this time, the check sends a second SYN.
           # Default: `1.2s` in a stateful service. Otherwise `health.timeout`; but one `interval` if the check waits for a
           #   response and the file gives no timeout (at least `200ms`). Never more than `health.timeout`
           # Example: health: {connect_timeout: 500ms}

@@ -7,6 +7,9 @@
 // As a result, the host without a daemon gives the address up even if it was the last to take over, and connections that only this host
 // knows about are reset. If neither host has a daemon, either host may keep the address, or rarely neither.
 //
+// The guard also removes an address whose lifetime is about to end. No standby takes over while the host has the address, and the kernel
+// would remove it up to two seconds late.
+//
 // The daemon lists the virtual IPs in the file "guard" of node.run_dir and locks that file while it runs.
 package guard
 
@@ -40,6 +43,8 @@ type VirtualIP struct {
 	// Timeout is how long a conflict must last before the guard removes the address. The other host may itself have just
 	// returned from an outage, and be about to give the address up.
 	Timeout time.Duration `json:"patience"`
+	// Grace is how long after the daemon's end the guard removes an address with a short lifetime. 0: never.
+	Grace time.Duration `json:"grace"`
 }
 
 // Suspend stops the guard until the caller closes the result or dies. Afterwards the guard watches vips, which may be
@@ -78,6 +83,7 @@ func Run(runDir string) {
 			key := v.Addrs[0].Address
 			if watches[key] == nil {
 				watches[key] = &addressHistory{}
+				time.AfterFunc(v.Grace, func() { v.removeIfExpiring(path) })
 			}
 			w := watches[key]
 			round.Go(func() { w.check(path, v) })
@@ -85,6 +91,22 @@ func Run(runDir string) {
 		round.Wait()
 		time.Sleep(pause)
 	}
+}
+
+// removeIfExpiring removes the address if less than another Grace is left of its lifetime. An address without a lifetime stays, and so
+// does one whose lifetime the daemon has extended for a planned restart.
+func (v VirtualIP) removeIfExpiring(path string) {
+	if left, err := vip.Lifetime(v.Addrs); err == nil && left < v.Grace {
+		v.remove(path)
+	}
+}
+
+// remove removes the address from this host, unless a daemon runs.
+func (v VirtualIP) remove(path string) {
+	_ = unlessSuspended(path, func(io.Reader) error {
+		_, err := vip.Remove(v.Addrs)
+		return err
+	})
 }
 
 // readList returns what the last daemon passed to Suspend. That daemon may be a newer build than the guard. The error is EWOULDBLOCK if a
@@ -131,10 +153,7 @@ func (h *addressHistory) check(path string, v VirtualIP) {
 	var conflict announce.Conflict
 	hasConflict := errors.As(announce.FindConflict(context.Background(), v.Addrs), &conflict)
 	if h.mustYield(time.Now(), hasConflict, hasConflict && conflict.MayBeRouter(), v.Timeout) {
-		_ = unlessSuspended(path, func(io.Reader) error {
-			_, err := vip.Remove(v.Addrs)
-			return err
-		})
+		v.remove(path)
 	}
 }
 

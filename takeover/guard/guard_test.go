@@ -2,10 +2,14 @@ package guard
 
 import (
 	"io"
+	"net/netip"
 	"os"
 	"path/filepath"
 	"testing"
 	"time"
+
+	"sttcp/e2e/harness/lab/labtest"
+	"sttcp/takeover/vip"
 )
 
 // TestMustYield checks that the guard yields only to a conflict that lasts, and with a router only to a new one.
@@ -59,5 +63,43 @@ func TestListOfLaterBuild(t *testing.T) {
 	}
 	if vips, err := readList(path); err != nil || len(vips) != 1 || vips[0].Timeout != 7 {
 		t.Errorf("%+v, %v", vips, err)
+	}
+}
+
+func TestRemovesOnlyExpiringAddress(t *testing.T) {
+	host := labtest.EmptyHost(t)
+	labtest.Must(t, host.IP("link add eth0 type veth peer name peer"))
+	for name, tc := range map[string]struct {
+		lifetime, grace time.Duration
+		daemonRuns      bool
+		stays           bool
+	}{
+		"after a crash":            {time.Minute, 2 * time.Minute, false, false},
+		"the daemon has restarted": {time.Minute, 2 * time.Minute, true, true},
+		"a planned restart":        {time.Hour, 2 * time.Minute, false, true},
+		"no lifetime":              {vip.Forever, 2 * time.Minute, false, true},
+		"an earlier daemon's list": {time.Minute, 0, false, true},
+	} {
+		dir := t.TempDir()
+		v := VirtualIP{Addrs: []vip.Addr{{Address: netip.MustParseAddr("10.9.0.100"), Interface: "eth0"}}, Grace: tc.grace}
+		daemon, err := Suspend(dir, nil)
+		labtest.Must(t, err)
+		if tc.daemonRuns {
+			defer daemon.Close()
+		} else {
+			labtest.Must(t, daemon.Close())
+		}
+		var stays bool
+		labtest.Must(t, host.Do(func() (err error) {
+			if err := vip.EnsureFor(v.Addrs, tc.lifetime); err != nil {
+				return err
+			}
+			v.removeIfExpiring(filepath.Join(dir, fileName))
+			stays, err = vip.Has(v.Addrs)
+			return err
+		}))
+		if stays != tc.stays {
+			t.Errorf("%s: the host has the address: %t, want %t", name, stays, tc.stays)
+		}
 	}
 }

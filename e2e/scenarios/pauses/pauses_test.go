@@ -53,7 +53,7 @@ const (
 var promises = []promise{
 	{"server killed", datedResponses, "", rig.Killed, primary, 300 * time.Millisecond},
 	{"server cut off", datedResponses, "", rig.CutOff, primary, 600 * time.Millisecond},
-	{"server cut off, HTTP checks", datedResponses, "protocol: http\nlegs: 2", rig.CutOff, primary, 2800 * time.Millisecond},
+	{"server cut off, HTTP checks", datedResponses, "protocol: http\nlegs: 2", rig.CutOff, primary, 600 * time.Millisecond},
 	{"server hangs", datedResponses, "", rig.Paused, primary, 4 * time.Second},
 	{"stateful primary killed", datedResponses, stateful, rig.Killed, primary, 300 * time.Millisecond},
 	{"stateful backup killed", datedResponses, stateful, rig.Killed, backup, 300 * time.Millisecond},
@@ -61,8 +61,8 @@ var promises = []promise{
 	{"stateful primary loses power, rare checks", datedResponses, stateful + rareChecks, rig.PoweredOff, primary, 3 * time.Second},
 	{"daemon killed", equalResponses, "", rig.DaemonKilled, gateway, 100 * time.Millisecond},
 	{"daemon killed, masked responses", maskedResponses, world.WebKeys, rig.DaemonKilled, gateway, 900 * time.Millisecond},
-	{"gateway dies", datedResponses, "", rig.PoweredOff, gateway, 1900 * time.Millisecond}, // 0.9 s if the takeover precedes the third retransmission
-	{"gateway of a stateful service dies", datedResponses, stateful, rig.PoweredOff, gateway, 1900 * time.Millisecond},
+	{"gateway dies", datedResponses, "", rig.PoweredOff, gateway, 900 * time.Millisecond},
+	{"gateway of a stateful service dies", datedResponses, stateful, rig.PoweredOff, gateway, 900 * time.Millisecond},
 	{"gateway stopped", datedResponses, "", rig.ShutDown, gateway, 300 * time.Millisecond},
 	{"switchover", datedResponses, "", rig.Switchover, gateway, 300 * time.Millisecond},
 }

@@ -56,7 +56,9 @@ func SuspendGuard(cfg *configs.Config) (io.Closer, error) {
 	var guarded []guard.VirtualIP
 	if cfg.Cluster != nil {
 		for _, v := range cfg.Shards() {
-			guarded = append(guarded, guard.VirtualIP{Addrs: vip.AddrsOf(v), Timeout: cluster.RelinquishTime(cfg.Cluster.Timing)})
+			guarded = append(guarded, guard.VirtualIP{
+				Addrs: vip.AddrsOf(v), Timeout: cluster.RelinquishTime(cfg.Cluster.Timing), Grace: cluster.RestartGrace(cfg.Cluster.Timing),
+			})
 		}
 	}
 	return guard.Suspend(cfg.Node.RunDir, guarded)

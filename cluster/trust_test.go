@@ -391,3 +391,16 @@ func TestActiveGatewayLogsItsStandby(t *testing.T) {
 		t.Errorf("the standby has logged %d lines about standbys", n)
 	}
 }
+
+// With `timing: fast`, a busy standby can be three heartbeats late with its first check. If it then distrusted its records, the clients
+// of a primary that has died with the gateway could not fail over.
+func TestLateCheckKeepsTrust(t *testing.T) {
+	const heartbeat = 50 * time.Millisecond
+	m := &LocalNode{cfg: &configs.Config{Cluster: &configs.Cluster{Timing: configs.Timing{Heartbeat: heartbeat, Lease: 5 * heartbeat}}}}
+	watch, askedAt := m.newWatch(), now()
+	watch.Accept("g1", askedAt, m.syncPromiseLength())
+	watch.RecordSilence(askedAt.Add(3 * heartbeat))
+	if trust, reason := watch.Trust(askedAt.Add(8 * heartbeat)); trust != replica.TrustAll {
+		t.Errorf("the takeover has the trust %v: %s", trust, reason)
+	}
+}

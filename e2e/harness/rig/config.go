@@ -21,6 +21,8 @@ type Service struct {
 	Domain   string // the file gives the servers as NAME.DOMAIN; "": by their addresses
 	HostName string // the file gives all servers by this one name
 	Extra    string // further keys, one a line
+	// OwnVIP gives an IPv4 service a virtual IP of its own, which has the service's name.
+	OwnVIP netip.Addr
 	// ServerKeys has further keys of servers by their names, such as "weight: 3, backup: true".
 	ServerKeys map[string]string
 	// ServerNames has the names in the file of those servers that are not named after their hosts.
@@ -106,25 +108,33 @@ func (c Config) Write(h *lab.Host) (path string, err error) {
 	return path, os.WriteFile(path, []byte(b.String()), 0o644)
 }
 
-// writeVirtualIPs writes an ordinary virtual IP for each IP version that has services.
+// writeVirtualIPs writes an ordinary virtual IP for each IP version that has services, and for each service with OwnVIP.
 func (c Config) writeVirtualIPs(b *strings.Builder, l *lab.Lab) {
 	if !c.VIP.IsValid() {
 		c.VIP = lab.VIP4
 	}
-	for _, v := range []struct {
-		name, address string
-		ipv6          bool
-	}{{"front4", c.VIP.String() + "/24", false}, {"front6", lab.VIP6.String() + "/64", true}} {
-		if !slices.ContainsFunc(c.Services, func(s Service) bool { return s.IPv6 == v.ipv6 }) {
-			continue
+	write := func(name, address string, services ...Service) {
+		if len(services) == 0 {
+			return
 		}
-		fmt.Fprintf(b, "  - name: %s\n    addresses: [{address: %q, interface: %s}]\n    services:\n", v.name, v.address, cmp.Or(c.Interface, "eth0"))
-		for _, s := range c.Services {
-			if s.IPv6 == v.ipv6 {
-				s.write(b, l)
-			}
+		fmt.Fprintf(b, "  - name: %s\n    addresses: [{address: %q, interface: %s}]\n    services:\n", name, address, cmp.Or(c.Interface, "eth0"))
+		for _, s := range services {
+			s.write(b, l)
 		}
 	}
+	var ipv4, ipv6 []Service
+	for _, s := range c.Services {
+		switch {
+		case s.OwnVIP.IsValid():
+			write(s.Name, s.OwnVIP.String()+"/24", s)
+		case s.IPv6:
+			ipv6 = append(ipv6, s)
+		default:
+			ipv4 = append(ipv4, s)
+		}
+	}
+	write("front4", c.VIP.String()+"/24", ipv4...)
+	write("front6", lab.VIP6.String()+"/64", ipv6...)
 }
 
 func role(host string) string {

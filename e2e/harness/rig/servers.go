@@ -124,7 +124,7 @@ func StartNginx(ctx context.Context, h *lab.Host, root, extra string) (*lab.Proc
 user root;
 worker_processes 1;
 pid %[1]s.pid;
-events { worker_connections 4096; }
+events { worker_connections 8192; }
 http {
   access_log off;
   default_type application/octet-stream;
@@ -153,6 +153,23 @@ func StartHAProxy(ctx context.Context, h *lab.Host, ports []int, servers ...*lab
 
 // StartHAProxyWith is StartHAProxy with further sections. Lines before the first one belong to the section defaults.
 func StartHAProxyWith(ctx context.Context, h *lab.Host, sections string, ports []int, servers ...*lab.Host) (*lab.Process, error) {
+	for _, port := range ports {
+		sections += HAProxySection(port, servers...)
+	}
+	return StartHAProxySections(ctx, h, sections, ports[0])
+}
+
+// HAProxySection returns a section that passes a port to the same port of some servers.
+func HAProxySection(port int, servers ...*lab.Host) string {
+	section := fmt.Sprintf("listen port%d\n  bind :::%[1]d v4v6\n", port)
+	for _, s := range servers {
+		section += fmt.Sprintf("  server %s %v:%d\n", s.Name, s.Addr4(), port)
+	}
+	return section
+}
+
+// StartHAProxySections is StartHAProxyWith for a caller that writes all sections. It waits until HAProxy listens on a port.
+func StartHAProxySections(ctx context.Context, h *lab.Host, sections string, port int) (*lab.Process, error) {
 	config := `global
   maxconn 4000
 defaults
@@ -166,17 +183,11 @@ defaults
   timeout server 1h
   default-server check inter 1s fall 2 rise 2
 ` + sections
-	for _, port := range ports {
-		config += fmt.Sprintf("listen port%d\n  bind :::%[1]d v4v6\n", port)
-		for _, s := range servers {
-			config += fmt.Sprintf("  server %s %v:%d\n", s.Name, s.Addr4(), port)
-		}
-	}
 	file := h.File("haproxy.cfg")
 	if err := os.WriteFile(file, []byte(config), 0o644); err != nil {
 		return nil, err
 	}
-	return start(ctx, h, ports[0], "haproxy", exec.Command("haproxy", "-db", "-f", file))
+	return start(ctx, h, port, "haproxy", exec.Command("haproxy", "-db", "-f", file))
 }
 
 // program returns the path of the gateway's program: the file that STTCP_BIN names, or one that it builds from

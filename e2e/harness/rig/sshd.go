@@ -70,8 +70,11 @@ func newSSHKey(file string) (SSHKey, error) {
 }
 
 // Termination returns the keys `ssh` and `legs` for Service.Extra.
-func (k *SSHKeys) Termination(legs int) string {
-	return fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}\nlegs: %d", k.Host.File, k.Login.File, legs)
+func (k *SSHKeys) Termination(legs int) string { return fmt.Sprintf("%s\nlegs: %d", k.Key(), legs) }
+
+// Key returns only the key `ssh`.
+func (k *SSHKeys) Key() string {
+	return fmt.Sprintf("ssh: {host_keys: [%s], login_key: %s}", k.Host.File, k.Login.File)
 }
 
 func (k *SSHKeys) knownHosts() string { return k.Host.File + ".known" }

@@ -252,16 +252,18 @@ pictures: lab
 # leg, with two legs, with a session, stateful, and with a mask in a cluster. The column "request log" is `protocol: http` with log.requests.
 # A second table (FIGURES=processor) has what each proxy costs a processor of its own.
 # A third table (FIGURES=Redis) has stateful Redis with and without serialize.
+# A fourth table (FIGURES=pause) has the clients' pauses when a machine dies, beside HAProxy with keepalived.
+# RUNS=N sets the number of runs or trials of each figure; the default is 5.
 # BEFORE=PATH measures each way of the gateway with another build too. WAYS=REGEXP and FIGURES=REGEXP select columns and rows.
 # PATHS=1 measures only clients at 40 and 100 ms, also with 1 % loss, with 2 % reordering and without timestamps.
 # Its last rows (FIGURES=servers) have a client at 20 ms, and servers of whose packets 1 % come 0.5 ms late, or 0.1 % are lost.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
 # DEATHS=1 instead measures the death of a machine with 100 and with 1,000 services.
 bench: machine ## measures the gateway beside HAProxy (root)
-	$(INSTALL) iproute2 nftables ethtool nginx-light haproxy wrk redis-server
+	$(INSTALL) iproute2 nftables ethtool nginx-light haproxy keepalived wrk redis-server openssh-server openssh-client vsftpd curl
 	$(GO) build -o bin/bench ./e2e/bench
 	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) \
-	  $(if $(LONG),-long $(LONG)) $(if $(PATHS),-paths) $(if $(DEATHS),-deaths -n 3)
+	  $(if $(LONG),-long $(LONG)) $(if $(PATHS),-paths) $(if $(DEATHS),-deaths -n 3) $(if $(RUNS),-n $(RUNS))
 
 # Measures the processor time of one to four gateways that share an address. KEYS='protocol: http' changes their service.
 KEYS ?= legs: 2

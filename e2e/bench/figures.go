@@ -87,24 +87,35 @@ func compare(ctx context.Context, l *lab.Lab, runs int, details []string) error 
 	if err := got.measureNear(ctx, l, runs); err != nil {
 		return err
 	}
-	base := ways[max(0, slices.IndexFunc(ways, func(w way) bool { return w.name == "HAProxy" }))]
-	showName("medians (over " + base.name + ")")
-	for _, w := range ways {
-		fmt.Printf("%23s", w.name)
-	}
-	fmt.Println()
+	base := showHeader()
 	for _, f := range figures {
 		if f.isDistant() {
 			if err := got.measureDistant(ctx, l, f, runs); err != nil {
 				return err
 			}
 		}
-		got.showRow(f.name, cell{base.name, f.name, 0})
-		for i, name := range details {
-			got.showRow("  "+name, cell{base.name, f.name, 1 + i})
-		}
+		got.showFigure(f, base, details)
 	}
 	return nil
+}
+
+// showHeader prints the names of the ways, and returns the way to which the ratios refer.
+func showHeader() (base way) {
+	base = ways[max(0, slices.IndexFunc(ways, func(w way) bool { return w.name == haproxyWay.name }))]
+	showName("medians (over " + base.name + ")")
+	for _, w := range ways {
+		fmt.Printf("%23s", w.name)
+	}
+	fmt.Println()
+	return base
+}
+
+// showFigure prints a figure's row, and those of its details.
+func (got results) showFigure(f figure, base way, details []string) {
+	got.showRow(f.name, cell{base.name, f.name, 0})
+	for i, name := range details {
+		got.showRow("  "+name, cell{base.name, f.name, 1 + i})
+	}
 }
 
 // measureNear measures the figures without a distance.
@@ -141,13 +152,20 @@ func showName(name string) {
 
 // showRow prints the row of a cell, if it was measured.
 func (got results) showRow(name string, base cell) {
-	if got[base] == nil {
+	valuesOf := func(w way) []float64 { return got[cell{w.name, base.figure, base.row}] }
+	if !slices.ContainsFunc(ways, func(w way) bool { return valuesOf(w) != nil }) {
 		return
 	}
 	showName(name)
 	for _, w := range ways {
-		value := median(got[cell{w.name, base.figure, base.row}])
-		fmt.Printf("%16.5g (%.2f)", value, value/median(got[base]))
+		switch values := valuesOf(w); {
+		case values == nil:
+			fmt.Printf("%16s%7s", "-", "")
+		case got[base] == nil:
+			fmt.Printf("%16.5g%7s", median(values), "")
+		default:
+			fmt.Printf("%16.5g (%.2f)", median(values), median(values)/median(got[base]))
+		}
 	}
 	fmt.Println()
 }

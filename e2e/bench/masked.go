@@ -57,7 +57,5 @@ func startClusters(ctx context.Context, l *lab.Lab, prev string) error {
 
 func (w way) startCluster(ctx context.Context, l *lab.Lab, program string) error {
 	scene := rig.Scene{Lab: l}
-	return scene.Start(ctx, rig.Config{
-		VIP: w.addr, Voters: []string{w.host, w.peer}, Services: w.services(), Program: program, Extra: noConnectionLog,
-	})
+	return scene.Start(ctx, rig.Config{VIP: w.addr, Voters: []string{w.host, w.peer}, Services: w.services(), Program: program})
 }

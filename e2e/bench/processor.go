@@ -20,33 +20,28 @@ import (
 
 const othersProcessor, proxyProcessor = 0, 1
 
-// costFigures are the rows of the table of costs.
-var costFigures = []figure{
-	{name: "own processor: a request, us", client: "client", port: webPort, measure: ownCost(smallPath, 1, "-c32")},
-	{name: "own processor: a new connection, us", client: "client", port: webPort, measure: ownCost(smallPath, 1, "-c32", "-HConnection: close")},
-	{name: "own processor: a gigabyte, ms", client: "client", port: webPort, measure: ownCost(bulkPath, 1e6/float64(bulk.Size), "-c2")},
-	{name: "own processor: an HTTPS request, us", client: "client", port: httpsPort, measure: ownCost(smallPath, 1, "-c32")},
-}
+// aftermath is the time in which a proxy ends and logs the connections of a load.
+const aftermath = 100 * time.Millisecond
 
 // costDetails names the further row of a cost. Work that escapes from the proxy's processor would show there.
 var costDetails = []string{"the other processor"}
 
-// hasOwnProcessor reports whether a way is a column of the table of costs.
-func (w way) hasOwnProcessor() bool { return w.host != "" && !w.hasOwnGateway() }
-
-// ownCost returns a measurement of both processors' busy time for each request of wrk, in microseconds times a factor.
-func ownCost(path string, factor float64, args ...string) measurement {
+// ownCost returns a measurement of both processors' busy time for each unit of a load, in microseconds.
+func ownCost(run load) measurement {
 	return func(ctx context.Context, to target) ([]float64, error) {
+		ctx, cancel := context.WithTimeout(ctx, loadLimit)
+		defer cancel()
 		began := time.Now()
 		before, beforeErr := idleTimes()
-		r, wrkErr := wrk(ctx, to, path, wrkTime, args...)
+		units, loadErr := run(ctx, to)
+		time.Sleep(aftermath)
 		after, afterErr := idleTimes()
 		took := time.Since(began)
-		if err := errors.Join(beforeErr, wrkErr, afterErr, checkPinned(to.client.Lab.Host(to.host))); err != nil {
+		if err := errors.Join(beforeErr, loadErr, afterErr, checkPinned(to.client.Lab.Host(to.host))); err != nil {
 			return nil, err
 		}
 		each := func(processor int) float64 {
-			return factor * microseconds(took-(after[processor]-before[processor])) / float64(r.requests)
+			return microseconds(took-(after[processor]-before[processor])) / units
 		}
 		return []float64{each(proxyProcessor), each(othersProcessor)}, nil
 	}
@@ -69,26 +64,21 @@ func idleTimes() (idle []time.Duration, err error) {
 	return idle, nil
 }
 
-// compareCosts prints the table of costs. The proxies start on their processor, so that they size their threads for it.
-func compareCosts(ctx context.Context, runs int, other string) error {
+// onProxyProcessor calls f on the proxies' processor. The proxies start there, so that they size their threads for it.
+func onProxyProcessor(f func() error) error {
 	var all unix.CPUSet
 	if err := errors.Join(unix.SchedGetaffinity(0, &all), setAffinity(os.Getpid(), only(proxyProcessor))); err != nil {
 		return fmt.Errorf("choose the proxies' processor: %w", err)
 	}
-	err := withLab(ctx, other, func(l *lab.Lab) error {
-		if err := separateProcessors(l); err != nil {
-			return fmt.Errorf("separate the processors: %w", err)
-		}
-		return compare(ctx, l, runs, costDetails)
-	})
+	err := f()
 	return errors.Join(err, setAffinity(os.Getpid(), all))
 }
 
-// separateProcessors moves everything but the proxies away from their processor.
-func separateProcessors(l *lab.Lab) error {
+// separateProcessors moves everything but the proxies of some ways away from their processor.
+func separateProcessors(l *lab.Lab, proxies []way) error {
 	errs := []error{setAffinity(os.Getpid(), only(othersProcessor))}
 	for _, h := range l.Hosts {
-		if slices.ContainsFunc(ways, func(w way) bool { return w.host == h.Name }) {
+		if slices.ContainsFunc(proxies, func(w way) bool { return w.host == h.Name }) {
 			errs = append(errs, h.PinArrivals(proxyProcessor), h.PinFrames(othersProcessor))
 			continue
 		}

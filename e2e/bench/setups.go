@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"sttcp/cmd/admin"
 	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 )
@@ -131,8 +132,31 @@ func gateways(timing, program string) func(context.Context, *lab.Lab, []column) 
 			config.Services = append(config.Services, service)
 		}
 		p := &gatewayPair{rig.Scene{Lab: l}}
-		return p, p.Start(ctx, config)
+		if err := p.Launch(config); err != nil {
+			return nil, err
+		}
+		if err := gatherVirtualIPs(ctx, p.Gateway); err != nil {
+			return nil, err
+		}
+		return p, p.WaitUp(ctx)
 	}
+}
+
+// gatherVirtualIPs moves all virtual IPs to one gateway. Gateways that start together may each have taken some.
+func gatherVirtualIPs(ctx context.Context, to *rig.Gateway) error {
+	return to.UntilReady(ctx, "all virtual IPs to be at "+to.Host.Name, func(st admin.Status) error {
+		for _, v := range st.VirtualIPs {
+			if v.Active == "" {
+				return fmt.Errorf("no gateway has %s", v.Name)
+			}
+			if v.Active != to.Host.Name {
+				if _, err := to.Admin.Switchover(ctx, admin.SwitchoverRequest{VIP: v.Name, To: to.Host.Name}); err != nil {
+					return err
+				}
+			}
+		}
+		return nil
+	})
 }
 
 // addService gives the servers further addresses, and returns the column's service. It shares neither these addresses nor its

@@ -158,9 +158,10 @@ func downloadArchive(ctx context.Context, client *lab.Host, program string, args
 	return errors.Join(err, os.Remove(file))
 }
 
-// An HL7 message, and the acknowledgement with the place of its control id. The gateway masks that id, which differs between servers.
-var hl7Message = "\x0bMSH|^~\\&|ADT|H|LAB|H|20270105120000||ADT^A01|1|P|2.5\r" + strings.Repeat("OBX|1|NM|1554-5||182|mg/dl\r", 20) + "\x1c\r"
+var hl7Message = "\x0bMSH|^~\\&|ADT|H|LAB|H|20270105120000||ADT^A01|1|P|2.5\r" +
+	strings.Repeat("OBX|1|NM|1554-5||182|mg/dl\r", 20) + "\x1c\r"
 
+// hl7Ack is the format of an acknowledgement. The gateway masks its control id, which differs between the servers.
 const hl7Ack = "\x0bMSH|^~\\&|LAB|H|ADT|H|20270105120000||ACK^A01|%09d|P|2.5\rMSA|AA|1\r\x1c\r"
 
 var hl7AckPattern = regexp.MustCompile("^" + strings.Replace(regexp.QuoteMeta(hl7Ack), "%09d", `\d{9}`, 1) + "$")

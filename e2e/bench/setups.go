@@ -20,7 +20,7 @@ import (
 type setup struct {
 	name    string
 	columns []column
-	start   func(context.Context, *lab.Lab, []column) (proxyPair, error)
+	start   startPair
 }
 
 // column is a column of the table of pauses: one service of a setup.
@@ -35,6 +35,9 @@ type column struct {
 func (c column) address() netip.AddrPort {
 	return netip.AddrPortFrom(lab.IPv4(lab.LAN, 100+c.number), uint16(c.port))
 }
+
+// startPair starts a setup's proxies with the services of some columns.
+type startPair func(context.Context, *lab.Lab, []column) (proxyPair, error)
 
 // proxyPair is a setup that runs.
 type proxyPair interface {
@@ -63,7 +66,7 @@ const (
 // selectSetups returns the setups with those columns whose names match. If other names another build of the gateway, each column
 // of the gateway is also measured with that build.
 func selectSetups(columns *regexp.Regexp, other string) (setups []setup) {
-	add := func(name string, start func(context.Context, *lab.Lab, []column) (proxyPair, error), suffix string, all ...column) {
+	add := func(name string, start startPair, suffix string, all ...column) {
 		s := setup{name: name + suffix, start: start}
 		for i, c := range all {
 			if columns.MatchString(c.name) {
@@ -93,12 +96,12 @@ func selectSetups(columns *regexp.Regexp, other string) (setups []setup) {
 // haproxyPair is HAProxy with keepalived.
 type haproxyPair struct{ lab *lab.Lab }
 
-// haproxies returns the start of a haproxyPair with further lines for HAProxy's defaults and for keepalived's instance.
-func haproxies(defaults, vrrp string) func(context.Context, *lab.Lab, []column) (proxyPair, error) {
+// haproxies returns a function that starts a haproxyPair, with further lines for HAProxy's defaults and for keepalived's instance.
+func haproxies(defaults, vrrp string) startPair {
 	return func(ctx context.Context, l *lab.Lab, _ []column) (proxyPair, error) {
+		lines := haproxyLog + "  balance roundrobin\n" + defaults
 		for _, name := range []string{"g1", "g2"} {
-			_, err := rig.StartHAProxyWith(ctx, l.Host(name), haproxyLog+"  balance roundrobin\n"+defaults, []int{echoPort}, l.Host("s1"), l.Host("s2"))
-			if err != nil {
+			if _, err := rig.StartHAProxyWith(ctx, l.Host(name), lines, []int{echoPort}, l.Host("s1"), l.Host("s2")); err != nil {
 				return nil, err
 			}
 		}
@@ -120,8 +123,8 @@ func (p haproxyPair) inUse(ctx context.Context) (proxy, server *lab.Host, err er
 // gatewayPair is a cluster of two gateways and a witness.
 type gatewayPair struct{ rig.Scene }
 
-// gateways returns the start of a gatewayPair with a value of cluster.timing. An empty program is this build.
-func gateways(timing, program string) func(context.Context, *lab.Lab, []column) (proxyPair, error) {
+// gateways returns a function that starts a gatewayPair with a value of cluster.timing. An empty program is this build.
+func gateways(timing, program string) startPair {
 	return func(ctx context.Context, l *lab.Lab, columns []column) (proxyPair, error) {
 		config := rig.Config{Voters: []string{"g1", "g2", "w1"}, Timing: timing, Program: program}
 		for _, c := range columns {

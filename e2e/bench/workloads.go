@@ -178,7 +178,8 @@ func (w workload) startOthers(ctx context.Context, l *lab.Lab) (err error) {
 		return startPeers(ctx, l, w.port, site.HAProxy(s1))
 	case ftpPort:
 		const passive = "listen passive\n  bind :%d-%d\n  server s1 %v no-check\n"
-		return startPeers(ctx, l, w.port, rig.HAProxySection(w.port, s1), fmt.Sprintf(passive, firstPassivePort, lastPassivePort, s1.Addr4()))
+		data := fmt.Sprintf(passive, firstPassivePort, lastPassivePort, s1.Addr4())
+		return startPeers(ctx, l, w.port, rig.HAProxySection(w.port, s1), data)
 	}
 	return startPeers(ctx, l, w.port, rig.HAProxySection(w.port, s1))
 }

@@ -138,7 +138,7 @@ func gateways(timing, program string) startPair {
 		if err := p.Launch(config); err != nil {
 			return nil, err
 		}
-		if err := gatherVirtualIPs(ctx, p.Gateway); err != nil {
+		if err := p.gatherVirtualIPs(ctx); err != nil {
 			return nil, err
 		}
 		return p, p.WaitUp(ctx)
@@ -146,16 +146,18 @@ func gateways(timing, program string) startPair {
 }
 
 // gatherVirtualIPs moves all virtual IPs to one gateway. Gateways that start together may each have taken some.
-func gatherVirtualIPs(ctx context.Context, to *rig.Gateway) error {
-	return to.UntilReady(ctx, "all virtual IPs to be at "+to.Host.Name, func(st admin.Status) error {
+func (p *gatewayPair) gatherVirtualIPs(ctx context.Context) error {
+	to := p.Gateway.Host.Name
+	return p.Gateway.UntilReady(ctx, "all virtual IPs to be at "+to, func(st admin.Status) error {
 		for _, v := range st.VirtualIPs {
 			if v.Active == "" {
 				return fmt.Errorf("no gateway has %s", v.Name)
 			}
-			if v.Active != to.Host.Name {
-				if _, err := to.Admin.Switchover(ctx, admin.SwitchoverRequest{VIP: v.Name, To: to.Host.Name}); err != nil {
-					return err
-				}
+			if v.Active == to {
+				continue
+			}
+			if _, err := p.Node(v.Active).Admin.Switchover(ctx, admin.SwitchoverRequest{VIP: v.Name, To: to}); err != nil {
+				return err
 			}
 		}
 		return nil

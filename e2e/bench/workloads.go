@@ -50,8 +50,7 @@ var workloads = []workload{
 		{"a new connection, us", requests(smallPath, 1, loadTime, "-c32", "-HConnection: close")},
 		{"a gigabyte, ms", requests(bulkPath, megabytes(bulk), loadTime, "-c2")},
 	}},
-	// The check's own port replaces the health check of `protocol: http`, which the server of uploads would fail.
-	{port: uploadPort, serve: startWebServer, keys: fmt.Sprintf("protocol: http\nhealth: {port: %d}", webPort), isHTTP: true, rows: []costRow{
+	{port: uploadPort, serve: startWebServer, keys: "protocol: http" + uploadCheck, isHTTP: true, rows: []costRow{
 		{"an upload of a gigabyte, ms", repeated(1, megabytes(large), uploadLarge)},
 	}},
 	{port: httpsPort, serve: startWebServer, keys: "protocol: http", isHTTP: true, rows: []costRow{

@@ -90,6 +90,14 @@ func (client *patientClient) talk(ctx context.Context, from *lab.Host, p *rig.Pr
 	}
 }
 
+// awaitResponses waits until the client has received n more responses.
+func (client *patientClient) awaitResponses(ctx context.Context, n int64) error {
+	if err := client.Reach(ctx, client.Value()+n); err != nil {
+		return fmt.Errorf("a client of %s: %w", client.column.name, err)
+	}
+	return nil
+}
+
 // isBreak reports whether an error is that of a connection. Any other error is about the bytes of a response.
 func isBreak(err error) bool {
 	_, isOfSocket := errors.AsType[*net.OpError](err)
@@ -102,7 +110,7 @@ func awaitRecovery(ctx context.Context, clients []*patientClient) {
 		if client.isNew {
 			return client.Reach(ctx, 1)
 		}
-		return client.Reach(ctx, client.Value()+steadyRequests)
+		return client.awaitResponses(ctx, steadyRequests)
 	})
 }
 

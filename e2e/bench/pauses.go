@@ -183,8 +183,8 @@ func (t *trial) measure(ctx context.Context, f failure) error {
 	// The clients connect one after the other, so that a round robin gives each of the two servers one of them.
 	for _, c := range slices.Repeat(t.columns, 2) {
 		client := startPatientClient(ctx, t.lab.Host("client"), c, false)
-		if err := client.Reach(ctx, 1); err != nil {
-			return fmt.Errorf("connect to %s: %w", c.name, err)
+		if err := client.awaitResponses(ctx, 1); err != nil {
+			return err
 		}
 		clients = append(clients, client)
 	}
@@ -216,7 +216,7 @@ func (t *trial) measure(ctx context.Context, f failure) error {
 func (t *trial) chooseVictims(ctx context.Context, f failure, clients []*patientClient) (victims []*lab.Host, err error) {
 	ctx, cancel := context.WithTimeout(ctx, longestInterval)
 	defer cancel()
-	if err := sideBySide(clients, func(c *patientClient) error { return c.Reach(ctx, c.Value()+1) }); err != nil {
+	if err := sideBySide(clients, func(c *patientClient) error { return c.awaitResponses(ctx, 1) }); err != nil {
 		return nil, err
 	}
 	proxy, server, err := t.proxies.inUse(ctx)

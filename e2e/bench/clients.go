@@ -35,7 +35,7 @@ type report struct {
 }
 
 var (
-	wrkOutput = regexp.MustCompile(`(?s)50% +(\S+)\n.*\s(\d+) requests in .*Requests/sec: +(\S+)`)
+	wrkOutput = regexp.MustCompile(`(?s)50% +(\S+) *\n.*\s(\d+) requests in .*Requests/sec: +(\S+)`)
 	wrkErrors = regexp.MustCompile("Socket errors|Non-2xx")
 )
 

@@ -20,9 +20,15 @@ type Standbys interface {
 	AwaitPromised(ctx context.Context)
 }
 
+// batchSender sends several commands at a time.
+type batchSender interface {
+	commandSender
+	eventReader
+}
+
 // replicationBarrier makes joins, FTP and the gates of stateful connections wait until the standbys have the state that they depend on.
 type replicationBarrier struct {
-	plane       commandSender
+	plane       batchSender
 	table       *datapath.ConnTableSync
 	log         *slog.Logger
 	joinBarrier *pendingBarriers
@@ -30,7 +36,7 @@ type replicationBarrier struct {
 	standbys    Standbys // nil without a cluster
 }
 
-func newReplicationBarrier(plane commandSender, table *datapath.ConnTableSync, log *slog.Logger) *replicationBarrier {
+func newReplicationBarrier(plane batchSender, table *datapath.ConnTableSync, log *slog.Logger) *replicationBarrier {
 	return &replicationBarrier{plane: plane, table: table, log: log, joinBarrier: newJoinBarrier(), gates: newWaitingGates()}
 }
 
@@ -92,9 +98,11 @@ func (b *replicationBarrier) confirmGates(ctx context.Context) {
 		if ctx.Err() != nil {
 			return
 		}
-		for id, command := range commands {
-			_ = b.plane.SendCommand(id, command) // the primary's retransmission repeats the request
-		}
+		b.plane.InBatch(func() {
+			for id, command := range commands {
+				_ = b.plane.SendCommand(id, command) // the primary's retransmission repeats the request
+			}
+		})
 	}
 }
 

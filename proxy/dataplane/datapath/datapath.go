@@ -140,6 +140,7 @@ func (d *Datapath) assemble(t *connTable, ports *portAllocator, l layout) {
 	queues := &maxconnQueues{table: t, services: d.Services, vethPair: d.vethPair, pins: d.pins, byService: map[uint16]*queue.Queue{}}
 	serializer := &serializeQueues{table: t, services: d.Services, pins: d.pins, commands: d.Commands, byService: map[uint16]*order.Queue{}}
 	d.EventReader = &EventReader{table: t, services: d.Services, buffer: objs.Events, queues: queues, serializer: serializer}
+	d.EventReader.wakeUps.isReading = &t.globals.IsReading
 	d.CounterReader = &CounterReader{
 		totals: objs.Counters, traffic: objs.ServiceTraffic, waits: objs.ServerWaits,
 		table: t, services: d.Services, store: d.Store, queues: queues,

@@ -68,9 +68,9 @@ static __always_inline struct event new_event(const struct workspace *w, const s
 }
 
 /* wake_daemon sends an event that has no content. */
-static __always_inline void wake_daemon(const struct workspace *w, const struct entry *e)
+static __always_inline void wake_daemon(void)
 {
-	struct event event = new_event(w, e, EVENT_NONE);
+	struct event event = {.kind = EVENT_NONE};
 
 	bpf_ringbuf_output(&events, &event, sizeof(event), BPF_RB_FORCE_WAKEUP);
 }
@@ -82,6 +82,18 @@ static __always_inline __u64 wakeup_flags(bool is_urgent)
 	const struct globals *set = bpf_map_lookup_elem(&global, &zero);
 
 	return is_urgent || (set && set->is_sleeping) ? BPF_RB_FORCE_WAKEUP : BPF_RB_NO_WAKEUP;
+}
+
+/* wake_unless_reading wakes the daemon for the event that was just sent, unless the daemon will find it anyway. Call it after
+ * sending. The daemon clears is_reading before it looks at the ring buffer for the last time, so either the daemon sees the event,
+ * or this function sees the cleared flag. */
+static __always_inline void wake_unless_reading(void)
+{
+	__u32 zero = 0;
+	const struct globals *set = bpf_map_lookup_elem(&global, &zero);
+
+	if (set && !set->is_reading)
+		wake_daemon();
 }
 
 /* The bytes of unread events that one connection or one client has in the ring buffer. The count is an estimate, because
@@ -177,12 +189,12 @@ __noinline int output_compare_event(const struct workspace *w, struct copy *copy
 {
 	if (!w || !copy || !counts || len > CHUNK)
 		return 0;
-	__u64 flags = wakeup_flags(w->step.effects.report == REPORT_NOW);
-
 	copy->event.offset = len ? from - w->step.in.seq : 0;
 	copy->event.len = len;
-	if (bpf_ringbuf_output(&events, copy, sizeof(copy->event) + sizeof(copy->comparison) + len, flags))
+	if (bpf_ringbuf_output(&events, copy, sizeof(copy->event) + sizeof(copy->comparison) + len, wakeup_flags(false)))
 		counts->copies_lost++;
+	else if (w->step.effects.report == REPORT_NOW)
+		wake_unless_reading();
 	counts->copied += len;
 	return 0;
 }

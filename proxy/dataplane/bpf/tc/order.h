@@ -199,7 +199,7 @@ __noinline int update_token(const struct workspace *w, const struct entry *e, st
 	t->active_at = bpf_ktime_get_ns();
 	if (replace_holder(t, holder, make_holder(w->slot, state, holder_request_end(holder))) && t->has_queue &&
 	    state != TOKEN_SERVER_LAGS)
-		wake_daemon(w, e);
+		wake_daemon();
 	return 0;
 }
 
@@ -241,7 +241,7 @@ __noinline int send_early(struct __sk_buff *skb, struct workspace *w, const stru
 	bool is_first = !__sync_lock_test_and_set(&t->has_queue, 1);
 
 	if (is_first)
-		wake_daemon(w, e);
+		wake_daemon();
 	return 0;
 }
 

@@ -62,7 +62,7 @@ __noinline int record_change(struct workspace *w, struct entry *e, struct global
 	if (bits && summary)
 		mark_slot(w->slot, &bits->changed, &summary->changed);
 	if (set->is_sleeping)
-		wake_daemon(w, e);
+		wake_daemon();
 	return 0;
 }
 

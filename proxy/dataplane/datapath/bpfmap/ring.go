@@ -61,6 +61,11 @@ func (r *Ring) Wait(timeout time.Duration) error {
 // Interrupt ends the current wait and makes all later ones return at once.
 func (r *Ring) Interrupt() {
 	r.isInterrupted.Store(true)
+	r.EndWait()
+}
+
+// EndWait ends the current wait, if there is one.
+func (r *Ring) EndWait() {
 	_ = r.file.SetReadDeadline(time.Now()) // it fails only if the ring is closed
 }
 

@@ -112,7 +112,9 @@ func (o *Observer) Flush() {
 	var errs []error
 	postponed := o.decideFairly(due, func(p *connProof) {
 		p.isDue = false
-		errs = append(errs, o.decide(now, p))
+		if err := o.decide(now, p); err != nil {
+			errs = append(errs, err)
+		}
 	})
 	o.due = slices.Insert(o.due, 0, postponed...)
 	if err := errors.Join(errs...); err != nil && err.Error() != o.lastError {

@@ -69,13 +69,15 @@ func packetHeaders(from, to netip.AddrPort, segment Segment) []byte {
 	const hops, dontFragment = 64, 0x40
 	length := releaseHeader + len(segment.Data)
 	addresses := append(from.Addr().AsSlice(), to.Addr().AsSlice()...)
-	var ip []byte
+	ip := make([]byte, 0, ip6Header+releaseHeader)
 	if from.Addr().Is4() {
-		ip = append([]byte{0x45, 0, 0, 0, 0, 0, dontFragment, 0, hops, unix.IPPROTO_TCP, 0, 0}, addresses...)
+		ip = append(ip, 0x45, 0, 0, 0, 0, 0, dontFragment, 0, hops, unix.IPPROTO_TCP, 0, 0)
+		ip = append(ip, addresses...)
 		binary.BigEndian.PutUint16(ip[2:], uint16(ip4Header+length))
 		binary.BigEndian.PutUint16(ip[10:], Checksum(ip))
 	} else {
-		ip = append([]byte{ip6Version << 4, 0, 0, 0, 0, 0, unix.IPPROTO_TCP, hops}, addresses...)
+		ip = append(ip, ip6Version<<4, 0, 0, 0, 0, 0, unix.IPPROTO_TCP, hops)
+		ip = append(ip, addresses...)
 		binary.BigEndian.PutUint16(ip[4:], uint16(length))
 	}
 	tcp := make([]byte, releaseHeader)

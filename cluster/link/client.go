@@ -15,6 +15,8 @@ import (
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials"
 	"google.golang.org/grpc/metadata"
+
+	"sttcp/takeover/rawio"
 )
 
 const (
@@ -77,7 +79,17 @@ func (n *remoteNode) dial() (*grpc.ClientConn, error) {
 func dialWithKeepAlives(ctx context.Context, address string) (net.Conn, error) {
 	const every = 5 * time.Second
 	dialer := net.Dialer{KeepAliveConfig: net.KeepAliveConfig{Enable: true, Idle: every, Interval: every}, Control: AvoidTemporarySource}
-	return dialer.DialContext(ctx, "tcp", address)
+	conn, err := dialer.DialContext(ctx, "tcp", address)
+	return withRawCalls(conn), err
+}
+
+// withRawCalls makes a TCP connection bypass Go's scheduler. Each masked response waits for a message and its confirmation, and each
+// ordinary system call would wake the runtime's monitor thread.
+func withRawCalls(conn net.Conn) net.Conn {
+	if tcp, isTCP := conn.(*net.TCPConn); isTCP {
+		return rawio.NewConn(tcp)
+	}
+	return conn
 }
 
 // AvoidTemporarySource is a net.Dialer's Control. It makes an IPv6 socket prefer a stable source address (RFC 5014). A temporary

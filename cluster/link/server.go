@@ -54,7 +54,7 @@ type authReportingTLS struct {
 }
 
 func (t authReportingTLS) ServerHandshake(raw net.Conn) (net.Conn, credentials.AuthInfo, error) {
-	conn, caller, err := t.TransportCredentials.ServerHandshake(raw)
+	conn, caller, err := t.TransportCredentials.ServerHandshake(withRawCalls(raw))
 	if err == nil {
 		t.link.listener.Trust(raw)
 	}

@@ -18,8 +18,8 @@ import (
 	"golang.org/x/crypto/ssh"
 
 	"sttcp/proxy/support/clientnet"
-	"sttcp/proxy/support/rawio"
 	"sttcp/proxy/termination"
+	"sttcp/takeover/rawio"
 )
 
 const (

@@ -20,8 +20,8 @@ import (
 type fields = map[string]any
 
 // pastInTables matches the fields that the data plane or a clock sets, secrets, and IDs that addTables replaces by names.
-var pastInTables = regexp.MustCompile(`\.(\w+_at|next_\w+|is_sleeping|is_reading|key|tenure|lease|leaving|paused|silence|unsettled|padding|` +
-	`outage|outage_since|promised_until|is_late|longest_silence|token\.(holder|waits|waited|timeouts|has_queue|responded|is_batch))$`)
+var pastInTables = regexp.MustCompile(`\.(\w+_at|next_\w+|is_sleeping|is_reading|key|tenure|lease|leaving|paused|silence|unsettled|` +
+	`padding|outage|outage_since|promised_until|is_late|longest_silence|token\.(holder|waits|waited|timeouts|has_queue|responded|is_batch))$`)
 
 // addTables adds the services with their servers and limits, the destinations, and the addresses.
 func (p *stateSnapshot) addTables(cfg *configs.Config) error {

@@ -25,6 +25,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"slices"
 	"time"
 
 	"sttcp/proxy/types/catalog"
@@ -137,6 +138,14 @@ type Service interface {
 func ServerName(service Service, id uint16) string {
 	servers, _ := service.Servers()
 	return (&catalog.Service{Servers: servers}).ServerName(id)
+}
+
+// IsAvoided reports whether new connections avoid a server, because it fails its health checks while another server can take them.
+// If all servers fail their checks, the checks may be wrong, and no server is avoided.
+func IsAvoided(service Service, id uint16) bool {
+	servers, _ := service.Servers()
+	takesClients := func(s catalog.Server) bool { return s.Weight > 0 && service.StateOf(s.ID) == conn.ServerUp }
+	return service.StateOf(id).IsFailing() && slices.ContainsFunc(servers, takesClients)
 }
 
 // DescribeFunc returns the state of a connection that only the worker knows, such as an SSH connection: its servers, byte counts,

@@ -21,7 +21,7 @@ type Handler struct {
 
 // New returns the handler of a service.
 func New(service termination.Service, keys *keys.SSH, options configs.SSHOptions) *Handler {
-	return &Handler{service: service, options: options, logins: login.NewAcceptor(service, keys)}
+	return &Handler{service: service, options: options, logins: login.NewAcceptor(service, keys, options)}
 }
 
 // Serve implements termination.Handler.

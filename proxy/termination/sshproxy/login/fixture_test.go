@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -121,14 +122,17 @@ type gateway struct {
 	fixture  *fixture
 	address  string
 	keys     *keys.SSH
+	options  configs.SSHOptions
 	legs     int
 	lagLimit atomic.Int64
 	prepare  func(*login.Acceptor)
 	results  chan result // one for each client
 
-	mu   sync.Mutex
-	log  bytes.Buffer
-	open []*net.TCPConn // all sockets to servers
+	mu      sync.Mutex
+	log     bytes.Buffer
+	open    []*net.TCPConn // all sockets to servers
+	down    []uint16
+	changed chan struct{} // closed when down changes
 }
 
 // result is the result of Accept.
@@ -140,13 +144,13 @@ type result struct {
 func (f *fixture) startGateway(options ...func(*gateway)) *gateway {
 	g := &gateway{
 		fixture: f, keys: f.gatewayKeys(), legs: 2, prepare: func(*login.Acceptor) {},
-		results: make(chan result, 1000),
+		results: make(chan result, 1000), changed: make(chan struct{}),
 	}
 	g.lagLimit.Store(int64(time.Minute))
 	for _, option := range options {
 		option(g)
 	}
-	acceptor := login.NewAcceptor(g, g.keys)
+	acceptor := login.NewAcceptor(g, g.keys, g.options)
 	g.prepare(acceptor)
 	var listener net.Listener
 	host := f.lab.Host("g1")
@@ -177,7 +181,7 @@ func (g *gateway) serve(acceptor *login.Acceptor, c client) {
 	}
 	g.results <- result{strings.Join(names, " "), end}
 	if end == nil {
-		relay.Serve(g.fixture.ctx, g, configs.SSHOptions{}, c, peer, legs)
+		relay.Serve(g.fixture.ctx, g, g.options, c, peer, legs)
 	}
 }
 
@@ -238,18 +242,35 @@ func (g *gateway) DialServer(ctx context.Context, _ conn.RealClient, server uint
 }
 
 func (g *gateway) Servers() ([]catalog.Server, <-chan struct{}) {
-	return g.Choose(conn.RealClient{}), nil
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.Choose(conn.RealClient{}), g.changed
 }
 
 func (g *gateway) Choose(conn.RealClient) (servers []catalog.Server) {
 	for id, h := range g.fixture.servers {
 		at := sshAddress(h)
-		servers = append(servers, catalog.Server{ID: uint16(id), Name: h.Name, Address: at.Addr(), Port: at.Port()})
+		servers = append(servers, catalog.Server{ID: uint16(id), Name: h.Name, Address: at.Addr(), Port: at.Port(), Weight: 1})
 	}
 	return servers
 }
 
-func (g *gateway) StateOf(uint16) conn.ServerState { return conn.ServerUp }
+func (g *gateway) StateOf(server uint16) conn.ServerState {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if slices.Contains(g.down, server) {
+		return conn.ServerDown
+	}
+	return conn.ServerUp
+}
+
+func (g *gateway) markDown(servers ...uint16) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.down = servers
+	close(g.changed)
+	g.changed = make(chan struct{})
+}
 
 func (g *gateway) Legs() int                        { return g.legs }
 func (g *gateway) ReportFailover(_, _ string)       {}

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sttcp/proxy/support/wait"
+	"sttcp/proxy/termination"
 	"sttcp/proxy/termination/sshproxy/relay"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
@@ -43,8 +44,8 @@ func (s *legs) reply() reply {
 	return s.list[0].reply
 }
 
-// connect starts the login at as many servers as the service has legs. If a server fails or is silent for lag.limit, connect
-// tries the next server.
+// connect starts the login at as many servers as the service has legs. If a server fails, is silent for lag.limit, or goes
+// down while it is silent, connect tries the next server.
 //
 // isBusy is true if a leg is missing because its server had too many unfinished logins for all of busyTimeout. The login must
 // then fail. Otherwise an attacker could keep a healthy server busy, so that it misses an upload and is taken out as stale.
@@ -52,6 +53,7 @@ func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 	service := s.acceptor.service
 	wanted := service.Legs()
 	hasEnough := func() bool { return s.replied() >= wanted }
+	mayGoOn := func() bool { return hasEnough() || s.awaitsOnlyAvoided() }
 	for candidates := service.Choose(s.realClient); len(candidates) > 0 && !hasEnough(); {
 		count := min(wanted-s.replied(), len(candidates))
 		for _, server := range candidates[:count] {
@@ -59,16 +61,26 @@ func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 		}
 		candidates = candidates[count:]
 		if len(candidates) > 0 {
-			s.await(ctx, service.LagLimit(), hasEnough)
+			s.await(ctx, service.LagLimit(), mayGoOn)
 		}
 	}
 	s.await(ctx, replyTimeout, s.hasReply)
-	s.await(ctx, service.LagLimit(), hasEnough)
+	s.await(ctx, service.LagLimit(), mayGoOn)
 	s.await(ctx, replyTimeout, func() bool { return hasEnough() || !slices.ContainsFunc(s.list, (*leg).isRetrying) })
 	isBusy = !hasEnough() && s.hasMetBusy
 	s.dropSilent(ctx)
 	s.dropDifferingBackup()
 	return isBusy
+}
+
+// awaitsOnlyAvoided reports whether all silent servers have gone down. Waiting for them would gain nothing, because a new login
+// would skip them, and the relay would close their legs. A stateful service does wait: a server that misses a command becomes stale,
+// so the server gets all of lag.limit to recover.
+func (s *legs) awaitsOnlyAvoided() bool {
+	isWorthWaiting := func(l *leg) bool {
+		return l.reply.stepResult == pending && !termination.IsAvoided(s.acceptor.service, l.server.ID)
+	}
+	return !s.acceptor.isStateful && !slices.ContainsFunc(s.list, isWorthWaiting)
 }
 
 func (l *leg) isRetrying() bool { return l.reply.stepResult == pending && l.wasTurnedAway.Load() }
@@ -81,7 +93,7 @@ func (s *legs) start(ctx context.Context, server catalog.Server, user string) {
 }
 
 // exchange sends a login step to all servers and waits for their replies. It drops a server that replies much later than the
-// fastest server.
+// fastest server, or that goes down before it replies.
 func (s *legs) exchange(ctx context.Context, next authStep) {
 	for _, l := range s.list {
 		l.reply = reply{stepResult: pending}
@@ -94,7 +106,7 @@ func (s *legs) exchange(ctx context.Context, next authStep) {
 	if primary := s.reply().stepResult; next.isSecret && (primary == pending || primary == refused) {
 		timeout += refusalDelay
 	}
-	s.await(ctx, timeout, func() bool { return false })
+	s.await(ctx, timeout, s.awaitsOnlyAvoided)
 	s.dropSilent(ctx)
 }
 
@@ -102,8 +114,13 @@ func (s *legs) exchange(ctx context.Context, next authStep) {
 func (s *legs) await(ctx context.Context, limit time.Duration, isEnough func() bool) {
 	ctx, cancel := wait.WithRunningTimeout(ctx, limit)
 	defer cancel()
-	for s.replied() < len(s.list) && !isEnough() {
+	for {
+		_, changed := s.acceptor.service.Servers() // before isEnough, which may read the servers' states
+		if s.replied() == len(s.list) || isEnough() {
+			return
+		}
 		select {
+		case <-changed:
 		case r := <-s.replies:
 			s.receive(r)
 		case <-ctx.Done():

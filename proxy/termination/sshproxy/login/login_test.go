@@ -144,6 +144,49 @@ func TestServerHangsDuringLogin(t *testing.T) {
 	}
 }
 
+// TestLoginLeavesServerThatGoesDown pauses the first server. The server resumes long before lag.limit, so it has a leg if the login
+// has waited for it.
+func TestLoginLeavesServerThatGoesDown(t *testing.T) {
+	for name, c := range map[string]struct {
+		method     string // empty: the server pauses before the login
+		legs       int
+		isStateful bool
+		down       []uint16
+		want       string
+	}{
+		"one leg":            {legs: 1, down: []uint16{0}, want: "s2"},
+		"two legs":           {legs: 2, down: []uint16{0}, want: "s2"},
+		"during the login":   {method: "password", legs: 2, down: []uint16{0}, want: "s2"},
+		"slow, but up":       {legs: 2, want: "s1 s2"},
+		"all servers fail":   {legs: 2, down: []uint16{0, 1}, want: "s1 s2"},
+		"the other one down": {legs: 1, down: []uint16{1}, want: "s1"},
+		"stateful":           {legs: 2, isStateful: true, down: []uint16{0}, want: "s1 s2"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			b := newFixture(t, "s1", "s2")
+			b.startSSHD("", b.servers...)
+			g := b.startGateway(func(g *gateway) { g.legs, g.options.KeepsData = c.legs, c.isStateful })
+			var outage sync.WaitGroup
+			defer outage.Wait()
+			pause := func() {
+				resume := must(b.servers[0].Pause())
+				outage.Go(func() {
+					time.Sleep(500 * time.Millisecond)
+					g.markDown(c.down...)
+					time.Sleep(4 * time.Second)
+					check(resume())
+				})
+			}
+			config := b.withHook(pause)[c.method]
+			if config == nil {
+				pause()
+				config = b.keys.ClientConfig()
+			}
+			b.wantLegs(name, g.legsOf(config), c.want)
+		})
+	}
+}
+
 func TestBackupDoesNotOverruleDelayedRefusal(t *testing.T) {
 	b := newFixture(t, "s1", "s2")
 	s1, s2 := b.servers[0], b.servers[1]

@@ -92,6 +92,28 @@ func TestTLSNewClientsMeetACrash(t *testing.T) {
 	})
 }
 
+// TestTLSNewClientsMeetASilentServer connects before the health checks have noticed that a server is cut off. With one leg and
+// `protocol: tcp`, nothing can repeat a request, so the gateway must choose another server before it forwards the request.
+func TestTLSNewClientsMeetASilentServer(t *testing.T) {
+	t.Parallel()
+	const clients = 8
+	w := world.New(t, lab.Options{})
+	site := w.NewSite("site")
+	w.Serve((&world.WebDialog{Directives: site.Nginx(), IsNameless: true}).Serve)
+	keys := "protocol: tcp\nlegs: 1\n" + site.TerminationTo(site)
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "again", Ports: "443", Extra: keys}}})
+	_, err := w.Lab.Host("s1").Isolate()
+	w.Must(err)
+	w.ForAll(clients, func(i int) error {
+		c, err := rig.Dial(w.Ctx, w.Lab.Host(world.ClientHost), netip.AddrPortFrom(lab.VIP4, 443))
+		if err != nil {
+			return err
+		}
+		defer c.Close()
+		return errors.Join(c.SetDeadline(time.Now().Add(world.Patience)), c.Encrypt(site), (&world.WebDialog{Address: lab.VIP4}).Ask(c, i))
+	})
+}
+
 // TestTLSServersSeeTheClient checks the ways in which a server learns the client's address, and that the client's
 // network carries no plaintext.
 func TestTLSServersSeeTheClient(t *testing.T) {

@@ -36,6 +36,7 @@ type fixture struct {
 	labtest.T
 	abort        context.CancelFunc
 	handler      *Handler
+	legs         int
 	listener     *net.TCPListener
 	reencryptors sync.WaitGroup
 	announced    conn.RealClient   // of all further clients
@@ -43,7 +44,7 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T, change func(*keys.TLS)) *fixture {
-	b := &fixture{T: labtest.Limit(t, time.Minute), dialed: make(chan *net.TCPConn, 1)}
+	b := &fixture{T: labtest.Limit(t, time.Minute), legs: 2, dialed: make(chan *net.TCPConn, 1)}
 	b.Ctx, b.abort = context.WithCancel(b.Ctx)
 	context.AfterFunc(t.Context(), b.abort)
 	k := &keys.TLS{Certificates: []tls.Certificate{www.Certificate}, ServerCAs: www.Pool(), ServerName: "www"}
@@ -85,6 +86,8 @@ func (s service) DialServer(context.Context, conn.RealClient, uint16) (*net.TCPC
 }
 
 func (s service) Servers() ([]catalog.Server, <-chan struct{}) { return nil, nil }
+func (s service) StateOf(uint16) conn.ServerState              { return conn.ServerUp }
+func (s service) Legs() int                                    { return s.fixture.legs }
 
 func (s service) AskForHello(context.Context, conn.RealClient) (termination.ClientHello, error) {
 	return termination.ClientHello{}, nil

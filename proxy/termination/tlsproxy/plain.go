@@ -21,5 +21,5 @@ func NewPlainHandler(service termination.Service, isFramed bool) *PlainHandler {
 // Serve implements termination.Handler.
 func (p *PlainHandler) Serve(ctx context.Context, client termination.Client) termination.CloseReason {
 	client.EndHandshake()
-	return relayClient(ctx, p.service, client, newSocket(client.Conn(), flushTimeout), protocolTraits{isFramed: p.isFramed})
+	return relayClient(ctx, p.service, client, newSocket(client.Conn(), flushTimeout), protocolTraits{isFramed: p.isFramed}, nil)
 }

@@ -48,6 +48,7 @@ func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) 
 	if err != nil {
 		return nil, nil, fmt.Errorf("find the client's hello: %w", err)
 	}
+	c.announceLeg(connectingLeg{server, opening.Done()})
 	conn, err := h.service.DialServer(opening, c.realClient, server)
 	if err != nil {
 		return nil, nil, fmt.Errorf("connect: %w", err)

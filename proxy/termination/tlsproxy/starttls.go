@@ -102,7 +102,7 @@ func (s *startTLSStream) dismiss() error { return s.current().dismiss() }
 // serveStartTLS serves a client that begins in the clear.
 func (h *Handler) serveStartTLS(ctx context.Context, client termination.Client) termination.CloseReason {
 	client.EndHandshake()
-	c := &clientInfo{realClient: client.RealClient(), closeTracker: newCloseTracker()}
+	c := h.newClientInfo(client, termination.ClientHello{})
 	if err := h.addCall(c); err != nil {
 		termination.Reset(client.Conn())
 		return endOf(ctx, conn.EndHandshakeFailed, err)
@@ -111,7 +111,7 @@ func (h *Handler) serveStartTLS(ctx context.Context, client termination.Client) 
 	outer := &clientStartTLS{
 		startTLSStream: h.newStarter(newSocket(client.Conn(), h.timeout)), ctx: ctx, client: client, clientInfo: c, config: h.forClients,
 	}
-	return relayClient(ctx, h.service, client, outer, protocolTraits{isFramed: h.options.IsFramed})
+	return relayClient(ctx, h.service, client, outer, protocolTraits{isFramed: h.options.IsFramed}, c.firstLeg)
 }
 
 // clientStartTLS is the stream to a client that may ask for TLS.

@@ -60,9 +60,18 @@ type clientInfo struct {
 	realClient   conn.RealClient
 	hello        termination.ClientHello
 	closeTracker *closeTracker
+	firstLeg     chan connectingLeg // has capacity 1; nil unless the client waits for its server in redialIfDown
 
 	isElsewhere     bool          // another worker serves the client
 	acceptedAttempt atomic.Uint64 // see termination.ClientHello.AcceptedAttempt
+}
+
+func (h *Handler) newClientInfo(client termination.Client, hello termination.ClientHello) *clientInfo {
+	c := &clientInfo{realClient: client.RealClient(), hello: hello, closeTracker: newCloseTracker()}
+	if h.keys.ServerCAs != nil && h.service.Legs() == 1 { // with two legs, the data plane fails over to the other leg
+		c.firstLeg = make(chan connectingLeg, 1)
+	}
+	return c
 }
 
 // key returns the addresses in the PROXY header of the client's legs.
@@ -108,7 +117,7 @@ func (h *Handler) Serve(ctx context.Context, client termination.Client) terminat
 	}
 	client.EndHandshake()
 
-	c := &clientInfo{realClient: client.RealClient(), hello: h.helloOf(outer.conn.ConnectionState()), closeTracker: newCloseTracker()}
+	c := h.newClientInfo(client, h.helloOf(outer.conn.ConnectionState()))
 	if err := h.addCall(c); err != nil {
 		termination.Reset(client.Conn())
 		return endOf(ctx, conn.EndHandshakeFailed, err)
@@ -124,7 +133,7 @@ func (h *Handler) Serve(ctx context.Context, client termination.Client) terminat
 	if !isHTTP2 {
 		how.forwardedRewriter = h.forwarderFor(c.realClient.From.Addr())
 	}
-	return relayClient(ctx, h.service, client, outer, how)
+	return relayClient(ctx, h.service, client, outer, how, c.firstLeg)
 }
 
 var errSameRealClient = errors.New("the PROXY header of an open connection has the same addresses and ports")
@@ -158,8 +167,11 @@ func (t protocolTraits) idleTime(quiet time.Duration) time.Duration {
 	return quiet
 }
 
-// relayClient connects a client's stream to the data plane, and returns when it has closed both.
-func relayClient(ctx context.Context, service termination.Service, client termination.Client, outer clientStream, how protocolTraits) termination.CloseReason {
+// relayClient connects a client's stream to the data plane, and returns when it has closed both. firstLeg may be nil.
+func relayClient(
+	ctx context.Context, service termination.Service, client termination.Client, outer clientStream, how protocolTraits,
+	firstLeg <-chan connectingLeg,
+) termination.CloseReason {
 	resetOnClose(client.Conn())
 	// Dial comes before Admit, because it can wait at maxconn_per_client. The worker can evict a client that is not admitted yet, so
 	// waiting clients cannot crowd out other clients.
@@ -169,6 +181,12 @@ func relayClient(ctx context.Context, service termination.Service, client termin
 		return endOf(ctx, conn.EndRefused, err)
 	}
 	client.Admit(nil)
+	if firstLeg != nil {
+		if plane, err = redialIfDown(ctx, service, client, plane, firstLeg); err != nil {
+			termination.Reset(client.Conn())
+			return endOf(ctx, conn.EndRefused, err)
+		}
+	}
 
 	talk := newIdleTracker(outer, newSocket(plane, outer.transport().timeout), how.isFramed)
 	talk.forwardedRewriter = how.forwardedRewriter
@@ -197,13 +215,14 @@ func (h *Handler) helloOf(state tls.ConnectionState) termination.ClientHello {
 	return hello
 }
 
-// HelloOf returns the hello of one of this handler's clients.
+// HelloOf returns the hello of one of this handler's clients, for a re-encryptor in another worker.
 func (h *Handler) HelloOf(realClient conn.RealClient) (hello termination.ClientHello, exists bool) {
 	found, exists := h.calls.Load(realClient)
 	if !exists {
 		return hello, false
 	}
 	c := found.(*clientInfo)
+	c.announceLeg(connectingLeg{})
 	hello = c.hello
 	hello.AcceptedAttempt = c.acceptedAttempt.Load()
 	if c.realClient.Announced.IsValid() {

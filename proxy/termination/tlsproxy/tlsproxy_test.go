@@ -382,3 +382,19 @@ func TestSendAfterWait(t *testing.T) {
 	_, err := io.ReadFull(theirs, make([]byte, 2*len(data)))
 	b.Must(err)
 }
+
+// TestFirstLegInAnotherWorker has a client with one leg, which waits for its re-encryptor. After a reload, that runs in the next worker.
+func TestFirstLegInAnotherWorker(t *testing.T) {
+	b := newFixture(t, nil)
+	b.legs = 1
+	c := b.begin(www.Client())
+	b.Must(c.client.Handshake())
+	for exists := false; !exists; time.Sleep(time.Millisecond) {
+		b.Must(b.Ctx.Err())
+		_, exists = b.handler.HelloOf(c.realClient)
+	}
+	b.Must(c.plane.SetDeadline(time.Now().Add(connectTimeout / 2)))
+	b.pass(c.client, c.plane, []byte("?"))
+	b.abort()
+	b.wantEnd(c, conn.EndKilled)
+}

@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"errors"
 	"io"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/crypto/ssh"
@@ -40,11 +42,32 @@ func (r *adaptiveReader) next() []byte {
 	return r.buffer[:r.last]
 }
 
+// inputBuffer holds a long piece of the client's data until all servers have it. Without reuse, an upload would keep the garbage
+// collector busy.
+type inputBuffer [maxBuffer]byte
+
+var inputBuffers = sync.Pool{New: func() any { return new(inputBuffer) }}
+
+// copyInput returns a copy of data, and a function that each leg calls when it has sent the copy. If the tee drops a leg first, the
+// garbage collector frees the copy.
+func copyInput(data []byte, legs int) (copied []byte, release func()) {
+	if len(data) < maxBuffer/2 { // the tee's queue limit counts only the data, and not the buffer
+		return bytes.Clone(data), func() {}
+	}
+	buffer := inputBuffers.Get().(*inputBuffer)
+	var sent atomic.Int32
+	return append(buffer[:0], data...), func() {
+		if int(sent.Add(1)) == legs {
+			inputBuffers.Put(buffer)
+		}
+	}
+}
+
 // readInput queues the client's data, its end, and the close of the channel.
 func (ch *channel) readInput() {
 	from := adaptiveReader{from: ch.client}
 	for data := from.next(); data != nil; data = from.next() {
-		ch.addData(bytes.Clone(data))
+		ch.addData(data)
 	}
 	ch.update(func(now time.Time) {
 		end := ch.dataInput(0, func(_ int, to ssh.Channel) { _ = to.CloseWrite() })
@@ -56,7 +79,9 @@ func (ch *channel) readInput() {
 
 func (ch *channel) addData(data []byte) {
 	c := ch.conn
+	data, release := copyInput(data, len(c.legs))
 	in := ch.dataInput(len(data), func(i int, to ssh.Channel) {
+		defer release()
 		if ch.isSFTP {
 			c.locked(func() { ch.upload.writes[i].Request(data) })
 		}
@@ -131,8 +156,8 @@ func (ch *channel) readOutput(i int, stream tee.Stream, isSFTP, isRsync bool) {
 // readReplies offers a server's SFTP replies, until its output ends or turns out to be something else.
 func (ch *channel) readReplies(i int) {
 	var checksummer sftp.Checksummer
-	for {
-		reply, err := sftp.Read(ch.sides[i].channel)
+	for replies := sftp.NewReader(ch.sides[i].channel); ; {
+		reply, err := replies.Next()
 		if errors.Is(err, sftp.ErrNotSFTP) {
 			ch.offer(i, tee.Stdout, tee.OutputChunk{Data: reply})
 		}

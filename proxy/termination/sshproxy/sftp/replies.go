@@ -8,7 +8,7 @@ import (
 	"errors"
 	"hash/maphash"
 	"io"
-	"slices"
+	"sync"
 
 	"golang.org/x/crypto/cryptobyte"
 )
@@ -52,28 +52,73 @@ var ErrNotSFTP = errors.New("not an SFTP reply")
 // seed is the key of all checksums. It never leaves the process.
 var seed = maphash.MakeSeed()
 
-// Read returns the next reply, with its length field. With ErrNotSFTP it returns the bytes that it has read. After other errors
-// it returns nothing, so that a client never receives a partial reply.
-func Read(r io.Reader) ([]byte, error) {
-	head := make([]byte, lengthSize)
-	if _, err := io.ReadFull(r, head[:1]); err != nil {
+// Reader splits a server's output into replies. It reads each reply together with the length field of the next one, because the
+// SSH library may send the server a window update for each read.
+type Reader struct {
+	from   io.Reader
+	head   [lengthSize]byte // the beginning of the next reply
+	filled int              // bytes of head
+	buffer *replyBuffer     // holds the last reply, if that was long
+}
+
+// NewReader returns the Reader of a server's output.
+func NewReader(from io.Reader) *Reader { return &Reader{from: from} }
+
+// replyBuffer has room for OpenSSH's longest reply and the next length field.
+type replyBuffer [lengthSize + 256<<10 + lengthSize]byte
+
+var replyBuffers = sync.Pool{New: func() any { return new(replyBuffer) }}
+
+// Next returns the next reply with its length field, which is valid until the next call. With ErrNotSFTP it returns the bytes that it
+// has read. After other errors it returns nothing, so that a client never receives a partial reply.
+func (r *Reader) Next() ([]byte, error) {
+	if r.buffer != nil { // an idle channel keeps no buffer
+		replyBuffers.Put(r.buffer)
+		r.buffer = nil
+	}
+	length, err := r.readLength()
+	if errors.Is(err, ErrNotSFTP) {
+		return r.head[:r.filled], err
+	}
+	if err != nil {
 		return nil, err
 	}
-	if head[0] != 0 { // plain text is forwarded immediately, however short
-		return head[:1], ErrNotSFTP
-	}
-	if _, err := io.ReadFull(r, head[1:]); err != nil {
+	size := lengthSize + length
+	room := r.allocate(size + lengthSize)
+	copy(room, r.head[:])
+	n, err := io.ReadAtLeast(r.from, room[lengthSize:], length)
+	if err != nil {
 		return nil, err
 	}
-	length := int(binary.BigEndian.Uint32(head))
-	if length < headerSize-lengthSize || length > MaxReply {
-		return head, ErrNotSFTP
+	r.filled = copy(r.head[:], room[size:lengthSize+n])
+	return room[:size], nil
+}
+
+// readLength completes head, and returns the length in it.
+func (r *Reader) readLength() (int, error) {
+	isText := func() bool { return r.filled > 0 && r.head[0] != 0 } // it is forwarded immediately, however short
+	for r.filled < lengthSize && !isText() {
+		n, err := io.ReadAtLeast(r.from, r.head[r.filled:], 1)
+		if err != nil {
+			return 0, err
+		}
+		r.filled += n
 	}
-	reply := slices.Grow(head, length)[:lengthSize+length]
-	if _, err := io.ReadFull(r, reply[lengthSize:]); err != nil {
-		return nil, err
+	length := binary.BigEndian.Uint32(r.head[:])
+	if isText() || length < headerSize-lengthSize || length > MaxReply {
+		return 0, ErrNotSFTP
 	}
-	return reply, nil
+	return int(length), nil
+}
+
+// allocate returns size bytes. Long replies share buffers, because a download would otherwise keep the garbage collector busy.
+func (r *Reader) allocate(size int) []byte {
+	const long = 16 << 10
+	if size < long || size > len(replyBuffer{}) {
+		return make([]byte, size)
+	}
+	r.buffer = replyBuffers.Get().(*replyBuffer)
+	return r.buffer[:size]
 }
 
 // Checksummer computes checksums of one server's replies. The zero value is ready for the first reply.
@@ -82,7 +127,7 @@ type Checksummer struct {
 	handles uint64 // salts the checksums, so that equal names in different listings differ
 }
 
-// Checksum returns the checksum of a reply from Read. It ignores times, owners, permissions, the sizes of directories, free
+// Checksum returns the checksum of a reply from a Reader. It ignores times, owners, permissions, the sizes of directories, free
 // space and messages. File names are hashed into unordered, whose sum over a listing does not depend on their order. For a
 // malformed reply or another protocol version, all bytes are included.
 func (d *Checksummer) Checksum(reply []byte) (key []byte, unordered uint64) {

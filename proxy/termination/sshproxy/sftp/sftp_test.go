@@ -6,7 +6,9 @@ import (
 	"errors"
 	"io"
 	"slices"
+	"strings"
 	"testing"
+	"testing/iotest"
 )
 
 // packet encodes fields: an int has 32 bits.
@@ -79,11 +81,33 @@ func TestChecksum(t *testing.T) {
 
 func TestRead(t *testing.T) {
 	reply := packet(typeData, 1, "abc")
-	if got, err := Read(bytes.NewReader(reply[:len(reply)-1])); got != nil || err == nil {
+	if got, err := NewReader(bytes.NewReader(reply[:len(reply)-1])).Next(); got != nil || err == nil {
 		t.Errorf("part of a reply: %q, %v", got, err)
 	}
-	if got, err := Read(bytes.NewReader([]byte("no"))); string(got) != "n" || !errors.Is(err, ErrNotSFTP) {
+	if got, err := NewReader(iotest.OneByteReader(strings.NewReader("no"))).Next(); string(got) != "n" || !errors.Is(err, ErrNotSFTP) {
 		t.Errorf("text: %q, %v", got, err)
+	}
+}
+
+// TestReadAhead has replies of all sizes, followed by text. They arrive at once, or in pieces.
+func TestReadAhead(t *testing.T) {
+	var want [][]byte
+	for i, size := range []int{0, 3, 32 << 10, 1, 255 << 10, 256<<10 - 9, 256<<10 - 8, 300 << 10, 20 << 10} {
+		want = append(want, packet(typeData, i, strings.Repeat(string(rune('a'+i)), size)))
+	}
+	for _, cut := range []func(io.Reader) io.Reader{iotest.DataErrReader, iotest.HalfReader, iotest.OneByteReader} {
+		from := cut(bytes.NewReader(append(slices.Concat(want...), "some text"...)))
+		replies := NewReader(from)
+		for i := range want {
+			if got, err := replies.Next(); err != nil || !bytes.Equal(got, want[i]) {
+				t.Fatalf("reply %d has %d bytes, want %d: %v", i, len(got), len(want[i]), err)
+			}
+		}
+		got, err := replies.Next()
+		rest, _ := io.ReadAll(from)
+		if text := string(got) + string(rest); text != "some text" || !errors.Is(err, ErrNotSFTP) {
+			t.Errorf("after the replies: %q, %v", text, err)
+		}
 	}
 }
 
@@ -115,8 +139,9 @@ func FuzzStreams(f *testing.F) {
 		var d Checksummer
 		w.Request(data)
 		var got []byte
-		for r := bytes.NewReader(data); ; {
-			reply, err := Read(r)
+		r := bytes.NewReader(data)
+		for replies := NewReader(r); ; {
+			reply, err := replies.Next()
 			if got = append(got, reply...); errors.Is(err, ErrNotSFTP) {
 				rest, _ := io.ReadAll(r)
 				got, data = nil, bytes.TrimPrefix(data, append(got, rest...))

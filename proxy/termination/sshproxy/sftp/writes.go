@@ -45,7 +45,7 @@ func (w *WriteCounter) Request(data []byte) {
 	}
 }
 
-// Reply reads a reply from Read.
+// Reply reads a reply from a Reader.
 func (w *WriteCounter) Reply(reply []byte) {
 	id := idOf(reply)
 	if _, isWrite := w.pending[id]; !isWrite || reply[lengthSize] == typeVersion {

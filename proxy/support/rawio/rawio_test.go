@@ -67,3 +67,53 @@ func TestErrors(t *testing.T) {
 		t.Errorf("writing after a reset: %v", err)
 	}
 }
+
+// TestQueuedWrites mixes writes that are queued with writes that are not. The last one is small, so nothing may be left at the close.
+func TestQueuedWrites(t *testing.T) {
+	client, server := newPair(t)
+	sent := make([]byte, 16<<20)
+	rand.Read(sent)
+	go func() {
+		c, rest := NewConn(client), sent
+		for len(rest) > 1 {
+			for _, size := range []int{largeWrite, 28 << 10, 9, largeWrite - 1, bufferSize, 1, largeWrite, bufferSize + 1, bufferSize - 1, 2} {
+				size = min(size, len(rest)-1)
+				c.Write(rest[:size])
+				rest = rest[size:]
+			}
+		}
+		c.Write(rest)
+		c.Close()
+	}()
+	if got, err := io.ReadAll(server); err != nil || !bytes.Equal(got, sent) {
+		t.Errorf("read %d of %d bytes, equal: %v, error: %v", len(got), len(sent), bytes.Equal(got, sent), err)
+	}
+}
+
+func TestQueueNeedsNoFurtherWrite(t *testing.T) {
+	client, server := newPair(t)
+	c := NewConn(client)
+	server.SetDeadline(time.Now().Add(20 * time.Second))
+	for range 3 {
+		data := make([]byte, largeWrite)
+		c.Write(data)
+		if _, err := io.ReadFull(server, data); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.writing.Lock()
+	defer c.writing.Unlock()
+	if c.queue != nil {
+		t.Error("the connection has kept a buffer")
+	}
+}
+
+func TestQueueReportsItsError(t *testing.T) {
+	client, _ := newPair(t)
+	c := NewConn(client)
+	client.CloseWrite()
+	c.Write(make([]byte, largeWrite))
+	if _, err := c.Write([]byte("x")); !errors.Is(err, unix.EPIPE) {
+		t.Errorf("writing after a queued write has failed: %v", err)
+	}
+}

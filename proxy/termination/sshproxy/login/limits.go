@@ -52,7 +52,7 @@ var (
 // preAuthConn limits the bytes and the CPU time that a client can consume before it has logged in.
 type preAuthConn struct {
 	net.Conn
-	bulk      *rawio.Conn  // the same socket; it reads only after the login, because strangers must not hold its large buffers
+	bulk      *rawio.Conn  // the same socket; it is used only after the login, because strangers must not hold its large buffers
 	early     bytes.Buffer // what peekAlgorithms has read, and the SSH library has not
 	client    termination.Client
 	isFree    atomic.Bool // the login has ended
@@ -97,8 +97,11 @@ func (c *preAuthConn) Read(b []byte) (int, error) {
 // termination.Client.TakeProcessor). The few kilobytes of a key exchange fill the socket's buffer only if the client has
 // deliberately announced a tiny MSS.
 func (c *preAuthConn) Write(b []byte) (n int, err error) {
-	if c.hasKeys.Load() {
+	if c.isFree.Load() {
 		return c.bulk.Write(b)
+	}
+	if c.hasKeys.Load() {
+		return c.Conn.Write(b)
 	}
 	if c.hasSentVersion && string(b) == versionLine {
 		return len(b), nil

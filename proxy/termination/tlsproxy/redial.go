@@ -30,7 +30,6 @@ func (c *clientInfo) announceLeg(leg connectingLeg) {
 func redialIfDown(
 	ctx context.Context, service termination.Service, client termination.Client, plane *net.TCPConn, firstLeg <-chan connectingLeg,
 ) (*net.TCPConn, error) {
-	resetOnClose(plane)
 	var leg connectingLeg
 	select {
 	case leg = <-firstLeg:
@@ -43,7 +42,7 @@ func redialIfDown(
 	termination.Reset(plane)
 	ctx, cancel := context.WithTimeout(ctx, connectTimeout) // the login timeout has ended with Admit
 	defer cancel()
-	return service.Dial(ctx, client.RealClient())
+	return dialPlane(ctx, service, client)
 }
 
 func goesDownWhileConnecting(ctx context.Context, service termination.Service, leg connectingLeg) bool {

@@ -39,13 +39,11 @@ type relay struct {
 	failure  *resetReason
 }
 
-// runRelay returns when it has closed both streams. It returns nil if both directions ended gracefully.
+// runRelay returns when it has closed both streams. It returns nil if both directions ended gracefully. The caller must have
+// called resetOnClose for both sockets.
 func runRelay(ctx context.Context, a, b stream) *resetReason {
 	r := &relay{sides: [2]stream{a, b}}
 	a.transport().source, b.transport().source = b.transport(), a.transport()
-	for _, side := range r.sides {
-		resetOnClose(side.transport().tcp)
-	}
 	defer context.AfterFunc(ctx, func() { r.end(&resetReason{err: ctx.Err()}) })()
 	var back sync.WaitGroup
 	back.Go(func() { r.forward(b, a) })

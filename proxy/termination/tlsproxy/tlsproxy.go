@@ -15,6 +15,7 @@ import (
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"strings"
 	"sync"
@@ -175,7 +176,7 @@ func relayClient(
 	resetOnClose(client.Conn())
 	// Dial comes before Admit, because it can wait at maxconn_per_client. The worker can evict a client that is not admitted yet, so
 	// waiting clients cannot crowd out other clients.
-	plane, err := service.Dial(ctx, client.RealClient())
+	plane, err := dialPlane(ctx, service, client)
 	if err != nil {
 		termination.Reset(client.Conn())
 		return endOf(ctx, conn.EndRefused, err)
@@ -203,6 +204,14 @@ func relayClient(
 	default:
 		return endOf(ctx, conn.EndServerLost, failed.err)
 	}
+}
+
+func dialPlane(ctx context.Context, service termination.Service, client termination.Client) (*net.TCPConn, error) {
+	plane, err := service.Dial(ctx, client.RealClient())
+	if err == nil {
+		resetOnClose(plane)
+	}
+	return plane, err
 }
 
 // helloOf returns the ALPN protocol and the SNI name to send to the servers. It omits a name that none of the gateway's

@@ -8,6 +8,7 @@ import (
 	"io"
 	"net"
 	"os"
+	"runtime"
 	"sync"
 	"time"
 
@@ -54,9 +55,19 @@ func onOwnStack(f func() error) error {
 	result := make(chan error)
 	go func() {
 		defer panics.Contain(func() { result <- panics.ErrContained })
+		growStack()
 		result <- f()
 	}()
 	return <-result
+}
+
+// growStack gives a new goroutine the stack that a handshake needs. Go would otherwise double the stack several times during the
+// handshake, and adjust every frame on it each time.
+//
+//go:noinline
+func growStack() {
+	var frame [12 << 10]byte
+	runtime.KeepAlive(&frame)
 }
 
 // read returns the plaintext of all records that have arrived, up to the size of a chunk.
@@ -111,6 +122,7 @@ func (s *tlsStream) write(plain *chunk) error {
 
 func (s *tlsStream) closeWrite() error {
 	if s.endAfter(s.sent) == byCloseNotify {
+		s.wire.socket.isEnding.Store(true)
 		if err := s.conn.CloseWrite(); err != nil {
 			return err
 		}

@@ -224,6 +224,26 @@ func TestBackupGetsInputAfterClientHasGone(t *testing.T) {
 	b.expectReason(conn.EndClosed, true)
 }
 
+// TestDelayedInputKeepsItsBuffers sends long pieces that reach the primary one by one, while they all wait for the backup.
+func TestDelayedInputKeepsItsBuffers(t *testing.T) {
+	b := newFixture(t, 2, never)
+	client, servers := b.session("exec", "job")
+	servers[0].send("go")
+	client.expect("go")
+	var all string
+	for letter := 'a'; letter < 'i'; letter++ {
+		piece := strings.Repeat(string(letter), maxBuffer)
+		client.send(piece)
+		servers[0].expect(piece)
+		all += piece
+	}
+	servers[1].send("go")
+	got := make([]byte, len(all))
+	if _, err := io.ReadFull(servers[1], got); err != nil || string(got) != all {
+		t.Errorf("the backup has not received the client's data; error: %v", err)
+	}
+}
+
 // TestSlowBackupHasTheUpload needs that the client's exit status waits for the backup, and that no server is reported.
 func TestSlowBackupHasTheUpload(t *testing.T) {
 	b := newFixture(t, 2, never)

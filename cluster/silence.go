@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"context"
 	"time"
 
 	"sttcp/cluster/insync"
@@ -33,10 +34,15 @@ func (e *ShardElection) judgeSilence() {
 		}
 	}
 	left := e.silentSince.Add(toleratedOutage(e.m.timing())).Sub(now())
-	if left >= timeout || e.silentChecks < minSilentChecks || !query(e, (*role.StateMachine).MustCheckAddress) {
+	if left >= timeout || e.silentChecks < minSilentChecks {
 		return
 	}
 	time.Sleep(left)
+	gossip, cancel := context.WithTimeout(e.m.ctx, timeout) // its verdict is often moments away, and would wait for the next check
+	defer cancel()
+	if e.await(gossip, (*role.StateMachine).MustCheckAddress) != nil {
+		return
+	}
 	// The outage may have ended since the last check sent its ARP request. A whole further check would lengthen every pause.
 	e.localShard.RemoveNeighbours()
 	isTaken := e.hasAddressReply(timeout / 5)

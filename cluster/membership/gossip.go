@@ -172,9 +172,12 @@ func (g *Gossip) startMemberlist(own netip.Addr) error {
 // alarm does little harm, because a standby checks whether the virtual IP still replies before it takes over.
 func timing(t configs.Timing) *memberlist.Config {
 	c := memberlist.DefaultLANConfig()
-	c.ProbeInterval = t.Heartbeat
+	// With three nodes, a dead one may not be probed for three intervals. Whole heartbeats would then delay the takeover.
+	c.ProbeInterval = t.Heartbeat * 2 / 3
 	c.ProbeTimeout = t.Heartbeat / 2
-	c.SuspicionMult = max(1, int(t.Lease/t.Heartbeat)-4)
+	silence := max(2*t.Heartbeat, t.Lease-3*t.Heartbeat) // from the first unanswered probe to the verdict
+	c.SuspicionMult = int(silence/c.ProbeInterval) - 1
+	c.SuspicionMaxTimeoutMult = 1 // or the suspicion would last longer until other nodes confirm it
 	c.GossipInterval = t.Heartbeat / 2
 	c.TCPTimeout = t.Lease                  // a longer attempt to join during an outage would delay the next one
 	c.PushPullInterval = 5 * t.Lease        // only this exchange informs a node whose firewall drops all datagrams

@@ -82,6 +82,9 @@ func (m *StateMachine) HandleReply(now time.Time, node string, a lease.Reply) {
 	if m.candidate == nil {
 		return
 	}
+	if a.NeedsHigherBallot && a.Ballot == m.candidate.Ballot() { // as a successor's first request usually does, while clients wait
+		m.requestedAt = time.Time{}
+	}
 	hasAdvanced := m.candidate.HandleReply(now.UnixNano(), node, a)
 	if hasAdvanced && m.candidate.Phase() == lease.Elected {
 		m.requestedAt = time.Time{}

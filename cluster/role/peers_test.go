@@ -5,6 +5,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"sttcp/cluster/lease"
 )
 
 var began = time.Unix(1000, 0)
@@ -82,5 +84,27 @@ func TestPeerPhases(t *testing.T) {
 		if !slices.Equal(phases, c.phases) {
 			t.Errorf("%s: relinquishes after %v, want %v", name, phases, c.phases)
 		}
+	}
+}
+
+// A successor does not know the voters' ballots, so its first request is refused. Its clients must not wait for the next tick.
+func TestOutbidRequestIsRepeatedAtOnce(t *testing.T) {
+	nodes := []string{"g1", "g2", "w1"}
+	m := New(Config{
+		Self: "g1", Gateways: nodes, NeedsLease: true, Heartbeat: heartbeat, Timeout: leaseTime, LeaseLength: leaseTime,
+		Lease: lease.Config{Node: "g1", Voters: nodes},
+	}, InheritedState{HasAddress: true}, began)
+	nextRequest := func() (request RequestLease) {
+		for effect := m.Step(began); effect != nil; effect = m.Step(began) {
+			if r, isRequest := effect.(RequestLease); isRequest {
+				request = r
+			}
+		}
+		return request
+	}
+	first := nextRequest().Request.Ballot
+	m.HandleReply(began, "w1", lease.Reply{Ballot: first, Promised: 2 * first, NeedsHigherBallot: true})
+	if second := nextRequest().Request.Ballot; second <= 2*first {
+		t.Errorf("the ballot after %v is %v, want a higher one than the voter's", first, second)
 	}
 }

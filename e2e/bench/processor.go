@@ -108,9 +108,17 @@ func threadsOf(pid int) (threads []int) {
 
 // setAffinity restricts all threads of a process, and so also their later threads and children.
 func setAffinity(pid int, processors unix.CPUSet) (err error) {
-	for _, thread := range threadsOf(pid) {
-		if failure := unix.SchedSetaffinity(thread, &processors); !errors.Is(failure, unix.ESRCH) {
-			err = errors.Join(err, failure)
+	for isSettled := false; !isSettled && err == nil; { // a thread may start another one before its own turn
+		isSettled = true
+		for _, thread := range threadsOf(pid) {
+			var allowed unix.CPUSet
+			if unix.SchedGetaffinity(thread, &allowed) != nil || allowed == processors {
+				continue
+			}
+			isSettled = false
+			if failure := unix.SchedSetaffinity(thread, &processors); !errors.Is(failure, unix.ESRCH) {
+				err = errors.Join(err, failure)
+			}
 		}
 	}
 	return err

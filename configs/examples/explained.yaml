@@ -108,7 +108,7 @@ cluster:
   # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key}
   secret_file: /etc/sttcp/cluster.key  # (required)
 
-  # How quickly the cluster notices a failed node. `heartbeat` is how often the nodes probe each other. A standby takes over when
+  # How quickly the cluster notices a failed node. The nodes probe each other at least once in each `heartbeat`. A standby takes over when
   # the active gateway has been unreachable for 72 % of `lease`, which is also how long a grant of the voters lasts. The presets
   # are `fast` (50ms and 250ms), `lan` (200ms and 1s) and `wan` (1s and 5s). Shorter times give a faster takeover, but a busy node
   # is more easily mistaken for a dead node.

@@ -180,9 +180,9 @@ func TestKeysForAnchors(t *testing.T) {
 	equal(t, "hash", parse(t, anchors+onHost("{<<: *usual, name: web, ports: [7000]}")).Hash(), parse(t, onHost(webService)).Hash())
 }
 
-// TestFilesPage loads the examples of docs/reference/files.md as drop-in files, and validates them with the schema.
+// TestFilesPage loads the examples of docs/OPERATIONS.md as drop-in files, and validates them with the schema.
 func TestFilesPage(t *testing.T) {
-	snippets, err := snippet.Read("../docs/reference/files.md")
+	snippets, err := snippet.Read("../docs/OPERATIONS.md")
 	labtest.Must(t, err)
 	main, services := strings.Replace(sub("[80]", "[7]"), "name: web", "name: echo", 1), 0
 	for _, s := range snippets {

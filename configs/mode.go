@@ -7,7 +7,7 @@ import "slices"
 // because the worker passes the plaintext on to the data plane.
 type Mode uint8
 
-// The modes. docs/design/core.md shows what they do.
+// The modes. docs/design/dataplane.md shows what they do.
 const (
 	ModeForward      Mode = iota // a connection has one leg and dies with its server
 	ModeMoveOnDrain              // an operator's command can move an idle connection to another server

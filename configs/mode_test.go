@@ -11,7 +11,7 @@ import (
 	"sttcp/e2e/harness/lab/labtest"
 )
 
-// modeExamples has the keys of some services in each mode, separated by "; ". docs/design/core.md shows the first example.
+// modeExamples has the keys of some services in each mode, separated by "; ". docs/design/dataplane.md shows the first example.
 var modeExamples = [len(Modes)][]string{
 	ModeForward:      {"legs: 1", "protocol: http; session: {replay: off}"},
 	ModeMoveOnDrain:  {"legs: 1; protocol: redis", "protocol: http; session: {on_failure: close}"},
@@ -70,9 +70,9 @@ func TestWriteEachMode(t *testing.T) {
 	}
 }
 
-// TestModesPage checks the table of modes in docs/design/core.md. With STTCP_UPDATE=1 it writes the table.
+// TestModesPage checks the table of modes in docs/design/dataplane.md. With STTCP_UPDATE=1 it writes the table.
 func TestModesPage(t *testing.T) {
-	golden.Block(t, "../docs/design/core.md", "| mode |", modesTable())
+	golden.Block(t, "../docs/design/dataplane.md", "| mode |", modesTable())
 }
 
 func modesTable() string {

@@ -1,5 +1,5 @@
 # HTTPS and SSH whose connections survive their server. The gateway terminates the encryption, so these connections end
-# with the gateway's machine. Read docs/TERMINATION.md first.
+# with the gateway's machine. Read docs/TLS.md first.
 node:
   name: g1
 virtual_ips:

@@ -115,7 +115,7 @@ cluster:
   # Example: cluster: {voters: [g1, g2, w1], secret_file: /etc/sttcp/cluster.key, timing: {heartbeat: 500ms, lease: 3s}}
   timing: lan  # (default)
 
-# Services at [the host's own addresses](reference/host.md#the-hosts-own-addresses), as with a socket at `*`. Each item has the keys of
+# Services at [the host's own addresses](HOST.md#the-hosts-own-addresses), as with a socket at `*`. Each item has the keys of
 # a service. A cluster cannot use this key, because these addresses cannot move to another gateway.
 # Default: none; a gateway needs this key or `virtual_ips`
 # Example: services: [{name: legacy, ports: [7000], legs: 2, stateful: false,
@@ -151,7 +151,7 @@ virtual_ips:  # (none)
     # Example: source_addresses: [10.9.0.104/30]
     source_addresses: [10.9.0.104/30]  # (none)
 
-    # Read FAILURES.md first. If true, all gateways have the virtual IP at the same time, and your routers spread
+    # Read GUARANTEES.md first. If true, all gateways have the virtual IP at the same time, and your routers spread
     # the traffic over them (ECMP). The gateways divide the `source_addresses` among themselves. Each source address with its
     # connections is called a shard. Such a virtual IP cannot have an FTP service.
     # Example: spread: true, source_addresses: [10.6.1.0/30], prefer: [g1, g2], addresses: [{address: 10.6.0.100,
@@ -253,7 +253,7 @@ virtual_ips:  # (none)
             backup: false  # (default)
 
             # If false, the server's health check is only a TCP handshake at its own port, whatever `health` says. With
-            # `backup: true`, that suits a [maintenance page](recipes/servers.md#show-a-maintenance-page), and the status does not
+            # `backup: true`, that suits a [maintenance page](BALANCING.md#show-a-maintenance-page), and the status does not
             # count the server as one that lets the service survive. A stateful service cannot have this key.
             # Example: servers: [{name: s1, address: 10.9.0.11}, {name: sorry, address: 10.9.0.12, backup: true, check: false}]
             check: true  # (default)
@@ -407,7 +407,7 @@ virtual_ips:  # (none)
         lag:
 
           # With two legs, this is how long a client waits for one of its servers. After that, a backup loses its leg. A primary is
-          # replaced if it [hangs](reference/health.md#find-a-program-that-hangs), or after 16 times as long. Unless you write this
+          # replaced if it [hangs](BALANCING.md#find-a-program-that-hangs), or after 16 times as long. Unless you write this
           # key, slow responses lengthen the wait for a primary that shows no sign of life, up to 30 s.
           # For HTTP with one leg, this is how long a request keeps waiting at a server that fails its health checks, but may only
           # be busy.
@@ -635,7 +635,7 @@ virtual_ips:  # (none)
             name: www.example.org  # (none)
 
         # Makes the gateway terminate TLS. Because the gateway then sees the plaintext, a connection can survive its server. But
-        # the connection ends if the gateway's machine fails. See TERMINATION.md.
+        # the connection ends if the gateway's machine fails. See TLS.md.
         # Example: tls: {cert: /etc/sttcp/www.pem, key: /etc/sttcp/www.key}
         tls:
 
@@ -735,7 +735,7 @@ virtual_ips:  # (none)
 
         # Makes the gateway terminate SSH, and log in to the servers on the client's behalf. Use two legs if
         # each server has its own files; both servers then execute every command. Use one if the servers share their files, and for
-        # git and rsync. A connection ends if the gateway's machine fails. See TERMINATION.md.
+        # git and rsync. A connection ends if the gateway's machine fails. See TLS.md.
         # Example: legs: 1, ssh: {host_keys: [/etc/sttcp/ssh_host_ed25519_key]}
         ssh:
 

@@ -1,5 +1,5 @@
 # PostgreSQL with streaming replication. Each connection has one leg, at the writable server.
-# While no server is writable, new clients wait for up to queue_timeout: docs/DATABASES.md.
+# While no server is writable, new clients wait for up to queue_timeout: docs/DATA.md.
 node:
   name: g1
 virtual_ips:

@@ -1,5 +1,5 @@
 # Redis with its own replication. Each connection has one leg, at the writable server. Between sttcp service freeze and
-# sttcp service thaw, an operator can make the replica writable, and open connections continue there: docs/DATABASES.md.
+# sttcp service thaw, an operator can make the replica writable, and open connections continue there: docs/DATA.md.
 # While no server is writable, new clients wait for up to queue_timeout.
 node:
   name: g1

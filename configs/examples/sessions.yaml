@@ -1,5 +1,5 @@
 # Services whose open connections can be attached to a server that has restarted: the gateway replays the client's login there.
-# So you can restart both servers in turn without closing a connection. See docs/reference/sessions.md.
+# So you can restart both servers in turn without closing a connection. See docs/TWO-LEGS.md.
 node:
   name: g1
 virtual_ips:

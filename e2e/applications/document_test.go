@@ -18,16 +18,16 @@ import (
 var documentTemplate string
 
 // TestDocument checks that the document says what the rows say.
-func TestDocument(t *testing.T) { golden.File(t, "../../docs/APPLICATIONS.md", document(t)) }
+func TestDocument(t *testing.T) { golden.File(t, "../../docs/TESTED.md", document(t)) }
 
 const programsHeader = "| program | client | verdict | why | primary killed |\n|---|---|---|---|---|\n"
 
-// programsTable matches the table of programs in docs/TRY.md.
+// programsTable matches the table of programs in docs/TUTORIAL.md.
 var programsTable = regexp.MustCompile(regexp.QuoteMeta(programsHeader) + `(\|.*\n)*`)
 
 // TestDocumentOfTry checks that the table of programs says what the rows say. The rest of its page is written by hand.
 func TestDocumentOfTry(t *testing.T) {
-	const path = "../../docs/TRY.md"
+	const path = "../../docs/TUTORIAL.md"
 	page, err := os.ReadFile(path)
 	if err != nil || !programsTable.Match(page) {
 		t.Fatalf("%s has no table of programs (error: %v)", path, err)

@@ -4,7 +4,7 @@ import (
 	"sttcp/e2e/harness/lab"
 )
 
-// program is a row of the table in docs/TRY.md. No server is configured to make its responses equal to those of the other.
+// program is a row of the table in docs/TUTORIAL.md. No server is configured to make its responses equal to those of the other.
 type program struct {
 	name string
 	port uint16
@@ -126,8 +126,8 @@ var programs = []program{
 	},
 	{
 		name: "Redis", port: 6379, row: rowNamed("Redis, replicated").withStart(startRedis),
-		verdict: works, says: "DATABASES.md",
-		why: "The responses to these commands are equal, but see [DATABASES.md](DATABASES.md).",
+		verdict: works, says: "DATA.md",
+		why: "The responses to these commands are equal, but see [DATA.md](DATA.md).",
 	},
 	{
 		name: "PostgreSQL", port: 5432, inMakeTest: true,

@@ -14,10 +14,10 @@ var redisRows = []row{
 		use: "The client selects a database. It counts, caches with an expiry, and changes a hash, a sorted set and a list, " +
 			"the list in a transaction. It reads everything back. " +
 			"Only the writable server gets connections, so all commands may be used. A rolling restart follows " +
-			"[DATABASES.md](DATABASES.md#redis). After a crash, the test promotes the replica.",
+			"[DATA.md](DATA.md#redis). After a crash, the test promotes the replica.",
 		note: "you promote the replica",
 		limits: "A crash ends the connections. A connection with `SUBSCRIBE` or [similar " +
-			"state](DATABASES.md#what-a-connection-keeps) cannot move in a rolling restart.",
+			"state](DATA.md#what-a-connection-keeps) cannot move in a rolling restart.",
 		config:   "replicated-redis.yaml",
 		settings: "repl-diskless-sync-delay 0", settingsIn: "`redis.conf`",
 		killed: reconnect, serviced: survives, gatewayLost: survives,

@@ -1,7 +1,7 @@
-// Package applications tries real applications behind the gateway, and generates docs/APPLICATIONS.md.
+// Package applications tries real applications behind the gateway, and generates docs/TESTED.md.
 //
 // A row describes an application. Each of its trials keeps the connections of a real client in use across a fault.
-// TestTry checks the verdicts of `sttcp try` in the same way, and its rows are the table of docs/TRY.md.
+// TestTry checks the verdicts of `sttcp try` in the same way, and its rows are the table of docs/TUTORIAL.md.
 // STTCP_APPLICATIONS=all also runs the rows that `make test-scenarios` omits; `make applications` installs their programs.
 package applications
 

@@ -13,7 +13,7 @@ var sqlRows = []row{
 		use: "The client inserts orders with a generated id, commits each one, and reads all of them back. " +
 			"The server or the gateway is lost within a transaction. " +
 			"Only the writable server gets connections, so times, sequences and locks work as usual. A rolling restart " +
-			"follows [DATABASES.md](DATABASES.md#postgresql). After a crash, the test promotes the replica.",
+			"follows [DATA.md](DATA.md#postgresql). After a crash, the test promotes the replica.",
 		note:       "you promote the replica",
 		limits:     "A connection ends with its server.",
 		config:     "replicated-postgres.yaml",

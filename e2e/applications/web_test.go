@@ -13,7 +13,7 @@ var webRows = []row{
 		name: "HTTP", server: "nginx", client: "Python's http.client",
 		use: "The client downloads files on one keep-alive connection. The server or the gateway is lost in the middle of a file.",
 		limits: "Both servers need the same files with the same times (`rsync -a`), because `Last-Modified` and `ETag` come " +
-			"from them. With nginx's `limit_rate`, a download pauses for a long time when it [resumes](FAILURES.md#limits-of-resume) " +
+			"from them. With nginx's `limit_rate`, a download pauses for a long time when it [resumes](HTTP.md#limits-of-resume) " +
 			"on the other server.",
 		config:   "applications/http.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",
@@ -25,7 +25,7 @@ var webRows = []row{
 		name: "HTTPS", server: "nginx", client: "Python's http.client",
 		use:  "The client does the same as with HTTP. The gateway has the certificate, and terminates TLS.",
 		note: "the gateway needs the key",
-		limits: "The limits of [HTTP](#http) and of [TLS termination](TERMINATION.md) apply. The test's client notices the " +
+		limits: "The limits of [HTTP](#http) and of [TLS termination](TLS.md) apply. The test's client notices the " +
 			"loss of the gateway by TCP keep-alives.",
 		config:   "applications/https.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",

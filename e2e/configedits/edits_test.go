@@ -3,7 +3,7 @@
 //
 //   - The nodes have the picture (snapshot_test.go) of nodes in another lab that have started with the new file, and have got
 //     the same decisions from an operator. Connections that the edit does not concern have continued.
-//   - docs/reference/lifecycle.md says that a reload cannot change the key. The refusal names the key and the documented remedy, and
+//   - docs/OPERATIONS.md says that a reload cannot change the key. The refusal names the key and the documented remedy, and
 //     nothing has changed. If the remedy is a restart, the test carries it out, and then the first rule applies.
 //
 // testdata/rows.yaml has the edits. By default only a sample runs. STTCP_FULL=1 runs every row on one layout, together with
@@ -123,7 +123,7 @@ func (e *editor) checkRefusal(next file) {
 		err := g.Admin.Reload(e.Ctx, admin.ReloadRequest{}) // the command would search the node by the new file
 		refusal := fmt.Sprint(err)
 		if !strings.Contains(refusal, "cannot change "+e.row.key+" ") || !strings.Contains(refusal, string(e.remedy)) {
-			e.Fatalf("docs/reference/lifecycle.md says that the key needs %q, but the reload of %s says: %v", e.remedy, g.Host.Name, err)
+			e.Fatalf("docs/OPERATIONS.md says that the key needs %q, but the reload of %s says: %v", e.remedy, g.Host.Name, err)
 		}
 		e.write(g, e.file)
 		if !e.status(g).Started.Equal(started) {

@@ -209,7 +209,7 @@ func set(t *testing.T, tree map[string]any, key string, value any) {
 	parent[name] = copied
 }
 
-// remedy is what changes a key that a reload cannot change. The text is part of the refusal, and of docs/reference/lifecycle.md.
+// remedy is what changes a key that a reload cannot change. The text is part of the refusal, and of docs/OPERATIONS.md.
 type remedy string
 
 const (
@@ -217,10 +217,10 @@ const (
 	stopAndStart remedy = "stop and start the node"
 )
 
-// readRemedies returns the keys that a reload cannot change according to docs/reference/lifecycle.md.
+// readRemedies returns the keys that a reload cannot change according to docs/OPERATIONS.md.
 func readRemedies(t *testing.T) map[string]remedy {
 	t.Helper()
-	text, err := os.ReadFile("../../docs/reference/lifecycle.md")
+	text, err := os.ReadFile("../../docs/OPERATIONS.md")
 	labtest.Must(t, err)
 	_, rest, _ := strings.Cut(string(text), "| a reload refuses to change |")
 	table, _, _ := strings.Cut(rest, "\n\n")
@@ -272,7 +272,7 @@ func TestEveryKeyHasARow(t *testing.T) {
 		t.Errorf("testdata/rows.yaml has a row for %s, which is no key", key)
 	}
 	for key := range remedies {
-		t.Errorf("docs/reference/lifecycle.md says that a reload cannot change %s, which is no key", key)
+		t.Errorf("docs/OPERATIONS.md says that a reload cannot change %s, which is no key", key)
 	}
 }
 

@@ -22,7 +22,7 @@ type action struct {
 	do   func(*operator)
 	// renewsPromises means that it ends no connection without a new promise, so former ones need not be collected before.
 	renewsPromises bool
-	// dropsSessions means that open connections may never get a new backup afterwards (limit 8 in docs/FAILURES.md).
+	// dropsSessions means that open connections may never get a new backup afterwards (limit 8 in docs/GUARANTEES.md).
 	dropsSessions bool
 }
 

@@ -180,7 +180,7 @@ func (c *cluster) answers() bool {
 	return p.send(0, request{verb: read, key: "unused"}) == nil
 }
 
-// bringBack gives a server a copy of the other one's data, by the steps in docs/recipes/servers.md.
+// bringBack gives a server a copy of the other one's data, by the steps in docs/OPERATIONS.md.
 func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 	// The old program may still have requests to execute. The health checks must find its end, or they would take
 	// the new one for a restart after the copy.
@@ -209,7 +209,7 @@ func (c *cluster) bringBack(g *rig.Gateway, h *lab.Host) error {
 }
 
 // waitAnswered waits until the gateway has seen a response on each open connection. After a takeover, a connection blocks a freeze
-// until its client uses the connection again: see docs/FAILURES.md. The clients continue, so the freeze still meets requests in flight.
+// until its client uses the connection again: see docs/GUARANTEES.md. The clients continue, so the freeze still meets requests in flight.
 func (c *cluster) waitAnswered(g *rig.Gateway) error {
 	wasAnswered := map[uint64]bool{} // by the ID of the connection
 	return lab.Until(c.Ctx, "a response on each connection", func() error {

@@ -138,7 +138,7 @@ func (f ftp) dump() (string, error) {
 }
 
 // load replaces files by new files, as rsync does. It cannot write in place, because a server that was cut off during an
-// upload still has that file locked (docs/FAILURES.md). load leaves the files that the dump lacks.
+// upload still has that file locked (docs/GUARANTEES.md). load leaves the files that the dump lacks.
 func (f ftp) load(dump string) error {
 	for key, value := range valuesOf(dump) {
 		if _, err := f.command("DELE " + key); err != nil && !errors.Is(err, errRefused) { // the file may be missing

@@ -13,7 +13,7 @@ import (
 	"sttcp/proxy/servers"
 )
 
-// This file has the steps of docs/recipes/servers.md and docs/DATABASES.md for the operator of the promise test.
+// This file has the steps of docs/OPERATIONS.md and docs/DATA.md for the operator of the promise test.
 
 // repair does what the status asks for, until the servers are up.
 func (o *operator) repair() {

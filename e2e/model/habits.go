@@ -45,7 +45,7 @@ func newHabitSchedule(seed uint64) schedule {
 			s.legs = oneOf(r, s.legs, 1<<s.primary)
 		}
 	}
-	if s.takeover.at > 0 { // a successor does not know a busy server's exact number; see docs/reference/systems.md
+	if s.takeover.at > 0 { // a successor does not know a busy server's exact number; see docs/HOST.md
 		s.habits[leg0].needsExactProbe, s.habits[leg1].needsExactProbe = false, false
 	}
 	return s

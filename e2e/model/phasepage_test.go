@@ -13,9 +13,9 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// TestPhasesPage checks the tables and the diagram of the phases in docs/design/core.md. With STTCP_UPDATE=1 it writes them.
+// TestPhasesPage checks the tables and the diagram of the phases in docs/design/dataplane.md. With STTCP_UPDATE=1 it writes them.
 func TestPhasesPage(t *testing.T) {
-	const path = "../../docs/design/core.md"
+	const path = "../../docs/design/dataplane.md"
 	diagram, causes := "stateDiagram-v2\n", "| from | to | cause |\n|---|---|---|\n"
 	for _, each := range transitions {
 		diagram += fmt.Sprintf("    %v --> %v\n", each.from, each.to)

@@ -8,7 +8,7 @@
 // The direct connection is the oracle, and these are its rules:
 //
 //  1. The same bytes arrive in both directions, and the connection ends in the same way, as far as TCP guarantees that.
-//  2. No step takes much longer than directly. An event adds only the pause that docs/FAILURES.md promises. The gateway
+//  2. No step takes much longer than directly. An event adds only the pause that docs/GUARANTEES.md promises. The gateway
 //     never needs its last resort against a deadlock, the reset with `end=gate_timeout`.
 //  3. Without an event, no server changes its state, no leg is dropped, and no warning is logged. A stateful service
 //     becomes unverified only if a client has sent bytes that it never saw acknowledged, or that a server has left unread.

@@ -114,7 +114,7 @@ const (
 	failHandlers = "fail-handlers" // the backup's handlers fail as the scripts say, and the primary accepts no further connection
 )
 
-// promisedPauses has the longest pause that docs/FAILURES.md names for each event.
+// promisedPauses has the longest pause that docs/GUARANTEES.md names for each event.
 var promisedPauses = map[string]time.Duration{
 	kill:       300 * time.Millisecond,
 	cut:        4 * time.Second,

@@ -19,7 +19,7 @@ const (
 )
 
 const (
-	agree      = "add tls: or ssh: to the service (docs/TERMINATION.md), or disable encryption on the servers"
+	agree      = "add tls: or ssh: to the service (docs/TLS.md), or disable encryption on the servers"
 	refusesTLS = "a client has started a TLS or SSH handshake, which only one server can complete"
 )
 

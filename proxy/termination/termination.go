@@ -16,7 +16,7 @@
 //	sshproxy    the Handler for SSH
 //	ftpproxy    the Handler for FTP
 //
-// docs/design/termination.md describes how they work together.
+// docs/design/servers.md describes how they work together.
 package termination
 
 import (

@@ -8,7 +8,7 @@
 # `certificates` beside the playbook. Each gateway gets them in /etc/sttcp/certificates; run the playbook again after a renewal.
 #
 # The playbook stops at the first node that fails. If a node is down, leave it out with `--limit 'sttcp:!g2'`, and run the playbook
-# again when that node is back. To replace the secret or remove a node, see "Change a cluster" in recipes/cluster.md.
+# again when that node is back. To replace the secret or remove a node, see "Change a cluster" in CLUSTER.md.
 - name: Find the active gateways
   hosts: sttcp
   become: true

@@ -1,4 +1,4 @@
-# Two web servers with the same files. The gateway terminates TLS, and the servers get plain HTTP at port 80: docs/TERMINATION.md.
+# Two web servers with the same files. The gateway terminates TLS, and the servers get plain HTTP at port 80: docs/TLS.md.
 node: {name: g1}
 virtual_ips:
   - name: front

@@ -12,7 +12,7 @@
 #   sample    `make test-scenarios` runs the row
 #
 # vip, service and server stand for the first item of each list. The servers s1 to s3 (10.9.0.11 to 13) serve the ports of
-# servedPorts, and SSH. 10.7.0.0/24 is routed through the first virtual IP. docs/reference/lifecycle.md says which edits are refused.
+# servedPorts, and SSH. 10.7.0.0/24 is routed through the first virtual IP. docs/OPERATIONS.md says which edits are refused.
 #
 #   $host, $address   the node's name and its IPv4 address
 #   $own              the beginning of paths that only this node has

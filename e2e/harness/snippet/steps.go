@@ -9,7 +9,7 @@ import (
 // PagesWithSteps are the pages in docs whose blocks are all steps. The other pages continue the tutorial.
 var PagesWithSteps = []string{
 	"TUTORIAL.md", "TROUBLESHOOTING.md",
-	"recipes/services.md", "recipes/servers.md", "recipes/gateways.md", "recipes/cluster.md", "recipes/bgp.md",
+	"OPERATIONS.md", "OPERATIONS.md", "OPERATIONS.md", "CLUSTER.md", "CLUSTER.md",
 }
 
 // Step is a block that an operator carries out. Its first line is a comment in one of these forms:

@@ -65,7 +65,7 @@ func TestRollingRestart(t *testing.T) {
 	}
 }
 
-// bringBack brings a stale Redis back as docs/recipes/servers.md describes. It returns the client's pause.
+// bringBack brings a stale Redis back as docs/OPERATIONS.md describes. It returns the client's pause.
 func bringBack(w *world.World, talk *rig.Client, host string) time.Duration {
 	w.Helper()
 	w.Until(host+" healthy", func() error { return w.Healthy(host) })

@@ -13,7 +13,7 @@ import (
 	"sttcp/e2e/harness/world"
 )
 
-// promise is a pause that README.md or docs/FAILURES.md names, for a service with two legs and the default timers.
+// promise is a pause that README.md or docs/GUARANTEES.md names, for a service with two legs and the default timers.
 type promise struct {
 	name     string
 	workload workload

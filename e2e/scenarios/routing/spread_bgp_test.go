@@ -175,7 +175,7 @@ func (e *ecmp) nextHops(to netip.Addr) (routes []string) {
 }
 
 // crashAndReboot lets a gateway's machine die, and boots it again. A connection that is busy at the death loses its session
-// (docs/FAILURES.md), and could not outlive both servers later. So the lasting clients rest then, and further ones talk.
+// (docs/GUARANTEES.md), and could not outlive both servers later. So the lasting clients rest then, and further ones talk.
 func (e *ecmp) crashAndReboot(g *rig.Gateway) {
 	e.Helper()
 	const rest = 3 * time.Second // the gateway needs one, and more on an overloaded machine

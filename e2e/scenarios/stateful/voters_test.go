@@ -17,7 +17,7 @@ import (
 	"sttcp/proxy/operator/status"
 )
 
-// TestChangeVoters follows the recipes in docs/recipes/cluster.md while a client writes: it adds a gateway and removes the
+// TestChangeVoters follows the recipes in docs/CLUSTER.md while a client writes: it adds a gateway and removes the
 // witness. Then the active gateway dies, so the lease needs the vote of the new node. The connection must continue, and
 // the stale server must get no write.
 func TestChangeVoters(t *testing.T) {
@@ -110,7 +110,7 @@ func hasNote(parts ...string) func(admin.Status) error {
 // during the drain, and then get a reset.
 func TestRemoveStatefulCluster(t *testing.T) {
 	t.Parallel()
-	steps, err := snippet.Steps("../../../docs/recipes/gateways.md")
+	steps, err := snippet.Steps("../../../docs/OPERATIONS.md")
 	w := world.New(t, lab.Options{}, "g2", "w1")
 	w.Must(err)
 	order := steps[slices.IndexFunc(steps, func(s snippet.Step) bool { return s.Section == "Remove" })].Machines

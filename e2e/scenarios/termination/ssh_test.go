@@ -321,7 +321,7 @@ func (w *sshWorld) openTerminal(address netip.Addr) (keystroke func() time.Durat
 }
 
 // TestSSHCosts measures what termination adds to a keystroke, and the memory of an idle session. It only prints them;
-// docs/MEASUREMENTS.md has the results.
+// docs/PERFORMANCE.md has the results.
 func TestSSHCosts(t *testing.T) {
 	if !labtest.Exhaustive() {
 		t.Skip("a measurement; set STTCP_FULL=all")

@@ -181,7 +181,7 @@ func TestTLSFalseServer(t *testing.T) {
 }
 
 // TestTLSIdleMemory measures the worker's memory for connections that are idle after one request.
-// With TLS to the servers, a connection that has carried long records exceeds the limit: see docs/MEASUREMENTS.md.
+// With TLS to the servers, a connection that has carried long records exceeds the limit: see docs/PERFORMANCE.md.
 func TestTLSIdleMemory(t *testing.T) {
 	if !labtest.Full() {
 		t.Skip("a measurement; STTCP_FULL=1 runs it")

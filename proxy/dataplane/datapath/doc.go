@@ -40,7 +40,7 @@
 //	roles records remoteclients replicate apply takeover handover
 //	datapath supported
 //
-// docs/design/packets.md describes the connection table. This package and proxy/dataplane/bpf/tc use these terms:
+// docs/design/dataplane.md describes the connection table. This package and proxy/dataplane/bpf/tc use these terms:
 //
 //	slot            a connection's index in the table, the same on all gateways
 //	entry           the state of the connection in a slot

@@ -97,15 +97,15 @@ func TestEndAfterChange(t *testing.T) {
 	labtest.Within(t, "error of the reported stall", (e.Stall - waited).Abs(), time.Second/2)
 }
 
-// docs/reference/status.md must explain each reason for which the data plane drops packets.
+// docs/MONITORING.md must explain each reason for which the data plane drops packets.
 func TestDropsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/reference/status.md")
+	text, err := os.ReadFile("../../../docs/MONITORING.md")
 	if err != nil {
 		t.Fatal(err)
 	}
 	for drop := conn.DropNone + 1; drop < conn.Drops; drop++ {
 		if reason := conn.DropReasonNames[drop]; reason == "" || !strings.Contains(string(text), "`"+reason+"`") {
-			t.Errorf("docs/reference/status.md does not explain %s", reason)
+			t.Errorf("docs/MONITORING.md does not explain %s", reason)
 		}
 	}
 }

@@ -296,7 +296,7 @@ func TestMillion(t *testing.T) {
 		inProcess = (processMemory(t)-before)/many - 8 // sent and answers are the test's
 	}
 	t.Logf("a connection takes %d bytes in the kernel, and %d in the daemon", inKernel, inProcess)
-	const most = 1336 + daemonBytesPerSlot // docs/reference/sizing.md says 1.4 KiB
+	const most = 1336 + daemonBytesPerSlot // docs/HOST.md says 1.4 KiB
 	if inKernel+inProcess > most {
 		t.Errorf("a connection takes more than %d bytes", most)
 	}

@@ -313,7 +313,7 @@ func TestLateRecord(t *testing.T) {
 }
 
 // Only a handover transfers half-open connections. After a takeover, a client that lacks the SYN-ACK repeats its SYN and is
-// served. A client that has the SYN-ACK is reset (docs/FAILURES.md).
+// served. A client that has the SYN-ACK is reset (docs/GUARANTEES.md).
 func TestMoveWithinHandshake(t *testing.T) {
 	t.Parallel()
 	// Each function drops a segment of the handshake until repair is called.

@@ -59,7 +59,7 @@ func causeOfRefusal(spec *ebpf.CollectionSpec, connections uint32, refusal error
 	if errors.Is(refusal, unix.EPERM) {
 		return "a security policy forbids eBPF, such as seccomp, SELinux or a user namespace"
 	}
-	return "this kernel refuses to load the data plane (docs/reference/host.md lists the requirements)"
+	return "this kernel refuses to load the data plane (docs/HOST.md lists the requirements)"
 }
 
 // needsJIT matches the verifier's messages about a program that the interpreter cannot run (kernel/bpf/verifier.c).

@@ -38,7 +38,7 @@ func TestDrops(t *testing.T) {
 }
 
 func TestKindsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/reference/status.md")
+	text, err := os.ReadFile("../../../docs/MONITORING.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -46,7 +46,7 @@ func TestKindsAreExplained(t *testing.T) {
 	section, _, _ = strings.Cut(section, "\n#")
 	for kind := range kindDefinitions {
 		if !strings.Contains(section, "`"+string(kind)+"`") {
-			t.Errorf("the section Findings of docs/reference/status.md does not explain %s", kind)
+			t.Errorf("the section Findings of docs/MONITORING.md does not explain %s", kind)
 		}
 	}
 }

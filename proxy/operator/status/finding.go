@@ -18,7 +18,7 @@ type Finding struct {
 	Client   string `json:"client,omitempty"` // the address or IPv6 prefix that holds most of the resource, if that is known
 }
 
-// FindingKind is the kind of a finding. docs/reference/status.md lists the values.
+// FindingKind is the kind of a finding. docs/MONITORING.md lists the values.
 type FindingKind string
 
 // Severity decides how a finding affects the headline of the status, and with it `sttcp status --check`.

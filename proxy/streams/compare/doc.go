@@ -26,5 +26,5 @@
 //     the later responses. It can also apply to text in a body that looks like headers, as it always does in a stateful service.
 //
 // The visible leg is the leg whose bytes the client has received, and the shadow leg is the other leg. A compare event is the
-// data plane's report of the comparison's state, and a verdict is the daemon's answer. See docs/design/proof.md.
+// data plane's report of the comparison's state, and a verdict is the daemon's answer. See docs/design/comparison.md.
 package compare

@@ -29,7 +29,7 @@
 //   - A parked connection passes no new data in either direction, and hides the server's close from the client.
 //   - A detached connection is an idle HTTP connection without a server.
 //
-// Labels such as J5, R3 and H1 name the rules in proxy/dataplane/bpf/core/join.h and docs/design/resume.md.
+// Labels such as J5, R3 and H1 name the rules in proxy/dataplane/bpf/core/join.h and docs/design/comparison.md.
 //
 // A server's idle timeout restarts when a connection moves to another server, even if the previous server was about to close it.
 package join

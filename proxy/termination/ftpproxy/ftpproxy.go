@@ -6,7 +6,7 @@
 //   - All servers execute a write, in the same order. The write is confirmed once each server has confirmed it or is stale.
 //   - The session's login and settings are sent to a server when it is first needed, and again after it returns.
 //
-// Package mirror makes the decisions, package wire parses, and this package does the I/O. See docs/design/ftp.md.
+// Package mirror makes the decisions, package wire parses, and this package does the I/O. See docs/design/servers.md.
 package ftpproxy
 
 import (

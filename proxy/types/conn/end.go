@@ -20,7 +20,7 @@ const (
 // EndRequestLost replaces the data plane's reason if the daemon knows that the server did not complete its response to a request.
 const EndRequestLost EndReason = 127
 
-// endNames contains the name of each end reason: in the log, in the metrics, and in the messages of workers. docs/reference/logs.md
+// endNames contains the name of each end reason: in the log, in the metrics, and in the messages of workers. docs/MONITORING.md
 // explains them.
 var endNames = map[EndReason]string{
 	EndClientClosed: "client_closed", EndServerClosed: "server_closed", EndClientReset: "client_reset",

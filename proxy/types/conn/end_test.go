@@ -6,9 +6,9 @@ import (
 	"testing"
 )
 
-// TestEndsAreExplained checks that docs/reference/logs.md explains each reason why a connection can end.
+// TestEndsAreExplained checks that docs/MONITORING.md explains each reason why a connection can end.
 func TestEndsAreExplained(t *testing.T) {
-	text, err := os.ReadFile("../../../docs/reference/logs.md")
+	text, err := os.ReadFile("../../../docs/MONITORING.md")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -16,7 +16,7 @@ func TestEndsAreExplained(t *testing.T) {
 		for end := first; end <= last; end++ {
 			name := end.String()
 			if name == "" || EndNamed(name) != end || !strings.Contains(string(text), "`"+name+"`") {
-				t.Errorf("end %d has no name of its own that docs/reference/logs.md explains: %q", end, name)
+				t.Errorf("end %d has no name of its own that docs/MONITORING.md explains: %q", end, name)
 			}
 		}
 	}

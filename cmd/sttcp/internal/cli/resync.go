@@ -24,7 +24,7 @@ the active gateway.
 The command overwrites that server's data with a copy from the server that has
 all data. It then freezes the service, copies what has changed since, and
 marks the server ready. It leaves an operator's freeze, drain and maint alone.
-The package includes the copy command copy-tree, which RESYNC.md describes.`,
+The package includes the copy command copy-tree, which DATA.md describes.`,
 		Args: exactly("SERVICE"),
 	}
 	var r resync.Resync

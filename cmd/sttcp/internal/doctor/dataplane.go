@@ -48,7 +48,7 @@ func planePrograms(*checkInput) []finding {
 		return []finding{ok("this process has the capabilities of a gateway (loading the data plane is not attempted without CAP_SYS_ADMIN)")}
 	}
 	if err := tryPlane(); err != nil {
-		return []finding{fail("check the kernel against docs/reference/host.md; modprobe -a veth macvlan sch_ingress cls_bpf",
+		return []finding{fail("check the kernel against docs/HOST.md; modprobe -a veth macvlan sch_ingress cls_bpf",
 			"the data plane failed to load (%v)", err)}
 	}
 	return []finding{ok("the data plane loads")}

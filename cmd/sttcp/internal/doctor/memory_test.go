@@ -28,7 +28,7 @@ func TestTableMemory(t *testing.T) {
 	}
 }
 
-// TestNeededMemory holds the figures of docs/reference/sizing.md.
+// TestNeededMemory holds the figures of docs/HOST.md.
 func TestNeededMemory(t *testing.T) {
 	oneLeg, twoLegs := configs.VirtualIP{}, configs.VirtualIP{Services: []configs.Service{{Legs: 2}}}
 	manySources := configs.VirtualIP{SourceAddresses: []netip.Prefix{netip.MustParsePrefix("10.9.0.64/26")}}

@@ -116,7 +116,7 @@ func unreadStartTLS(s server, path health.Path) []finding {
 	if tryStartTLS(s, path, nil) != nil {
 		return nil
 	}
-	remedy := "give the service a certificate with tls.starttls and tls.servers (docs/TERMINATION.md)"
+	remedy := "give the service a certificate with tls.starttls and tls.servers (docs/TLS.md)"
 	if s.service.Stateful {
 		remedy = "a stateful service cannot have tls.starttls, so switch STARTTLS off at the server, and use tls at port 465 or 993"
 	}

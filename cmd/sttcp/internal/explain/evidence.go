@@ -14,7 +14,7 @@ import (
 // Verdict indicates whether a service can have two legs. A greater verdict overrides a lesser one.
 type Verdict int
 
-// The verdicts. docs/TRY.md explains them.
+// The verdicts. docs/TUTORIAL.md explains them.
 const (
 	Works Verdict = iota
 	NeedsMasks
@@ -38,9 +38,9 @@ type reasonedVerdict struct {
 // The obstacles.
 var (
 	usesTLS = reasonedVerdict{NeedsTermination, "The client uses TLS, for which each server chooses its own keys. Two legs need the key `tls`, " +
-		"with which the gateway compares the plaintext (docs/TERMINATION.md). To try the plaintext, repeat this command without TLS."}
+		"with which the gateway compares the plaintext (docs/TLS.md). To try the plaintext, repeat this command without TLS."}
 	usesSSH = reasonedVerdict{NeedsTermination, "The client uses SSH, for which each server chooses its own keys. Two legs need the `ssh` key, " +
-		"with which the gateway compares the channels (docs/TERMINATION.md)."}
+		"with which the gateway compares the channels (docs/TLS.md)."}
 	usesFTP = reasonedVerdict{NeedsTermination, "The client uses FTP, whose data connections this command cannot follow: a transfer fails, or reaches " +
 		"only the first server. With `protocol: ftp`, the gateway serves FTP with two legs too (docs/FTP.md)."}
 	usesHTTP2 = reasonedVerdict{CannotWork, "The client uses HTTP/2, in which each server chooses the order of its frames."}

@@ -2,7 +2,7 @@
 /* Tracks which bytes have been forwarded to the client. The gate needs this to fill any gaps that it left.
  *
  * If another server may resume a response, these bytes are also digested. The digest shows whether that server repeats the same
- * bytes (docs/design/resume.md). It is a keyed sum (tc/digest.h), so it does not depend on how the stream is segmented, and the
+ * bytes (docs/design/comparison.md). It is a keyed sum (tc/digest.h), so it does not depend on how the stream is segmented, and the
  * difference of two values is the digest of the bytes between them. */
 #ifndef CORE_DELIVERED_H
 #define CORE_DELIVERED_H

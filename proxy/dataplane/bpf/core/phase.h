@@ -8,7 +8,7 @@
 
 #ifndef __bpf__
 /* All transitions. The model (e2e/model) fails if the core makes a transition that is not listed here, or never makes one that
- * is. A step can make several transitions. docs/design/core.md has a diagram that is generated from this table. */
+ * is. A step can make several transitions. docs/design/dataplane.md has a diagram that is generated from this table. */
 static const struct transition {
 	enum phase from, to;
 	const char *cause;

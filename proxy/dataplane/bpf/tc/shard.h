@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* The shards of an address that all gateways have (`spread: true`, docs/design/spread.md).
+/* The shards of an address that all gateways have (`spread: true`, docs/design/cluster.md).
  *
  * A hash of the client's address and port selects the shard of a new connection. The connection gets one of the shard's slots,
  * and its legs come from the shard's address. pass.h forwards the client's packets to the gateway that serves the shard. */

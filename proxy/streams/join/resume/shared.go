@@ -4,7 +4,7 @@
 //   - Policy decides when a connection with one leg leaves its server, and how long it stays without a server.
 //
 // Package join calls these types, connects to the new server and switches the leg on. Its documentation explains the terms, and
-// its lock guards all state here. Labels such as R3 and H1 name the rules in docs/design/resume.md.
+// its lock guards all state here. Labels such as R3 and H1 name the rules in docs/design/comparison.md.
 package resume
 
 import (

@@ -372,7 +372,7 @@ func (c *client) ask(server uint16, step Step) wire.Reply {
 	return "250"
 }
 
-// recordReach notes a limit (docs/FAILURES.md) when the gateway examines the file that it has found at an upload's path. If the
+// recordReach notes a limit (docs/GUARANTEES.md) when the gateway examines the file that it has found at an upload's path. If the
 // uploaded file has been renamed, the gateway does not notice that if the path has another file, or if the client has vanished.
 func (c *client) recordReach(found, uploaded *[]byte) {
 	if uploaded != nil && found != uploaded && (found != nil || c.hasVanished) {

@@ -181,7 +181,7 @@ func TestSameRightsAsDirectly_Options(t *testing.T) {
 		{lines: lineOf(untouched), methods: signing(untouched), direct: none},
 		{lines: "verify-required " + lineOf(touched), methods: signing(touched), direct: none},
 
-		// The differences that docs/TERMINATION.md names.
+		// The differences that docs/TLS.md names.
 		{lines: `from="10.9.0.10" $KEY`, direct: all, gateway: none},
 		{lines: `from="10.9.0.1" $KEY`, direct: none, gateway: all},
 		{lines: "verify-required " + lineOf(withPIN), methods: signing(withPIN), direct: all, gateway: none},

@@ -6,7 +6,7 @@
 // client therefore waits for a slow program, and the tee drops only a server that has stopped answering.
 //
 // The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what to do.
-// docs/design/termination.md describes the rules.
+// docs/design/servers.md describes the rules.
 package tee
 
 import (

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"sttcp/proxy/support/logsum"
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/termination"
 	"sttcp/proxy/termination/sshproxy/relay"
@@ -141,11 +142,11 @@ func (s *legs) receive(r legReply) {
 	s.hasMetBusy = s.hasMetBusy || errors.Is(r.err, errBusy)
 	s.dropIf(func(l *leg) bool { return l == r.leg })
 	if log := s.acceptor.service.Log(); isUnknownHostKey(r.err) {
-		s.acceptor.warnings.log(log, "server has an unknown host key", r.leg.server.Name,
-			"error", r.err, "remedy", "add its key to ssh.known_hosts")
+		s.acceptor.warnings.Add(logsum.UnknownHostKeys, "server", r.leg.server.Name,
+			"error", logsum.SampleValue(r.err.Error()), "remedy", "add its key to ssh.known_hosts")
 	} else if hasNoCommonAlgorithm(r.err) {
-		s.acceptor.warnings.log(log, "server supports none of the gateway's algorithms", r.leg.server.Name,
-			"error", r.err, "remedy", "see ssh.legacy_algorithms")
+		s.acceptor.warnings.Add(logsum.MissingAlgorithms, "server", r.leg.server.Name,
+			"error", logsum.SampleValue(r.err.Error()), "remedy", "see ssh.legacy_algorithms")
 	} else {
 		log.Debug("server lost during a login", "server", r.leg.server.Name, "client", s.realClient.From, "error", r.err)
 	}
@@ -175,8 +176,7 @@ func (s *legs) dropDifferingBackup() {
 		if l.reply.agreesWith(primary) {
 			return false
 		}
-		s.acceptor.warnings.log(s.acceptor.service.Log(), "backup disagrees about a login, so the client has no backup",
-			l.server.Name, "client", s.realClient.From)
+		s.acceptor.warnings.Add(logsum.DifferentLogins, "server", l.server.Name, "client", logsum.SampleValue(s.realClient.From.String()))
 		return true
 	})
 }

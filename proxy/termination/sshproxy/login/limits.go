@@ -7,7 +7,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"io"
-	"log/slog"
 	"maps"
 	"net"
 	"slices"
@@ -16,6 +15,7 @@ import (
 	"time"
 
 	"golang.org/x/crypto/ssh"
+	"golang.org/x/time/rate"
 
 	"sttcp/proxy/support/clientnet"
 	"sttcp/proxy/termination"
@@ -39,8 +39,6 @@ const (
 	// maxLoginBytes limits what a client may send before it has logged in. While an attempt waits for the servers, the library
 	// would buffer 4 MiB.
 	maxLoginBytes = 128 << 10
-
-	warnEvery = time.Minute
 )
 
 var (
@@ -134,9 +132,9 @@ func (c *preAuthConn) limit(key ssh.Signer) ssh.Signer {
 // more expensive. keyExchangeLimiter recognises a Diffie-Hellman secret by its size: no other read is as large.
 type keyExchangeLimiter struct{ conn *preAuthConn }
 
-func (r keyExchangeLimiter) Read(b []byte) (int, error) {
+func (l keyExchangeLimiter) Read(b []byte) (int, error) {
 	const shortestSecret = 128
-	if len(b) >= shortestSecret && r.conn.hasSigned.Load() && !r.conn.isFree.Load() {
+	if len(b) >= shortestSecret && l.conn.hasSigned.Load() && !l.conn.isFree.Load() {
 		return 0, errRekey
 	}
 	return rand.Read(b)
@@ -163,7 +161,7 @@ func (k limitedKey) SignWithAlgorithm(random io.Reader, data []byte, algorithm s
 type passwordLimiter struct {
 	now     func() time.Time
 	mu      sync.Mutex
-	paidAt  map[clientnet.ID]time.Time // when each client network's allowance is fully restored
+	guesses map[clientnet.ID]*rate.Limiter
 	sweptAt time.Time
 }
 
@@ -180,28 +178,25 @@ func (l *passwordLimiter) take(ctx context.Context, from clientnet.ID) bool {
 }
 
 func (l *passwordLimiter) tryTake(from clientnet.ID) bool {
-	const maxDebt = guessBurst * guessEvery
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := l.now()
-	if now.Sub(l.sweptAt) > maxDebt { // keep only the client networks of the last minute
-		maps.DeleteFunc(l.paidAt, func(_ clientnet.ID, paidAt time.Time) bool { return paidAt.Before(now) })
+	if now.Sub(l.sweptAt) > guessBurst*guessEvery { // forget the client networks that have regained all their guesses
+		maps.DeleteFunc(l.guesses, func(_ clientnet.ID, left *rate.Limiter) bool { return left.TokensAt(now) >= guessBurst })
 		l.sweptAt = now
 	}
-	debt := max(0, l.paidAt[from].Sub(now)) + guessEvery
-	if debt > maxDebt {
-		return false
+	if l.guesses[from] == nil {
+		l.guesses[from] = rate.NewLimiter(rate.Every(guessEvery), guessBurst)
 	}
-	l.paidAt[from] = now.Add(debt)
-	return true
+	return l.guesses[from].AllowN(now, 1)
 }
 
 // refund undoes a call of take.
 func (l *passwordLimiter) refund(to clientnet.ID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if paidAt, hasDebt := l.paidAt[to]; hasDebt {
-		l.paidAt[to] = paidAt.Add(-guessEvery)
+	if left := l.guesses[to]; left != nil {
+		left.AllowN(l.now(), -1) // a Reservation cannot be cancelled after its time
 	}
 }
 
@@ -264,21 +259,5 @@ func (l *pendingLogins) remove(from clientnet.ID, login *pendingLogin) {
 	l.waiting[from] = slices.DeleteFunc(l.waiting[from], func(other *pendingLogin) bool { return other == login })
 	if len(l.waiting[from]) == 0 {
 		delete(l.waiting, from)
-	}
-}
-
-// warningLimiter keeps clients from filling the log.
-type warningLimiter struct {
-	mu       sync.Mutex
-	loggedAt map[[2]string]time.Time // by message and server
-}
-
-// log logs a warning about a server, unless the same warning was logged within warnEvery.
-func (w *warningLimiter) log(log *slog.Logger, message, server string, attributes ...any) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if key := [2]string{message, server}; time.Since(w.loggedAt[key]) >= warnEvery {
-		w.loggedAt[key] = time.Now()
-		log.With("server", server).Warn(message, attributes...)
 	}
 }

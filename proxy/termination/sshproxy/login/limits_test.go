@@ -5,12 +5,14 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"sttcp/proxy/support/clientnet"
 )
 
 func TestGuessesAreRegainedAndForgotten(t *testing.T) {
 	now := time.Unix(1e9, 0)
-	g := passwordLimiter{now: func() time.Time { return now }, paidAt: map[clientnet.ID]time.Time{}}
+	g := passwordLimiter{now: func() time.Time { return now }, guesses: map[clientnet.ID]*rate.Limiter{}}
 	takeAll := func(address string) (count int) {
 		for count < 1000 && g.tryTake(clientnet.Of(netip.MustParseAddr(address))) {
 			count++
@@ -35,7 +37,7 @@ func TestGuessesAreRegainedAndForgotten(t *testing.T) {
 			t.Errorf("%s has %d guesses after %v, want %d", c.address, got, c.after, c.want)
 		}
 	}
-	if len(g.paidAt) != 1 {
-		t.Errorf("%d origins are stored, want only the recent one", len(g.paidAt))
+	if len(g.guesses) != 1 {
+		t.Errorf("%d origins are stored, want only the recent one", len(g.guesses))
 	}
 }

@@ -31,8 +31,14 @@ func (f *fixture) wantLegs(what, got, want string) {
 
 func (g *gateway) wantLog(text string) {
 	g.fixture.t.Helper()
-	if log := g.logged(); !strings.Contains(log, text) {
-		g.fixture.t.Errorf("the log lacks %q:\n%s", text, log)
+	err := lab.Until(g.fixture.ctx, "a line in the log", func() error { // warnings are gathered for a moment
+		if log := g.logged(); !strings.Contains(log, text) {
+			return fmt.Errorf("the log lacks %q:\n%s", text, log)
+		}
+		return nil
+	})
+	if err != nil {
+		g.fixture.t.Error(err)
 	}
 }
 

@@ -17,7 +17,7 @@ type socketOnly struct {
 	socket *net.TCPConn
 }
 
-func (c socketOnly) Conn() *net.TCPConn { return c.socket }
+func (o socketOnly) Conn() *net.TCPConn { return o.socket }
 
 // TestKeyExchangeNeverWaitsToWrite has a peer that reads nothing.
 func TestKeyExchangeNeverWaitsToWrite(t *testing.T) {

@@ -21,7 +21,7 @@
 #
 # This needs Linux 6.1 and a bpffs on the host (systemd mounts one).
 # `make demo-docker` does all this by itself; `make demo` shows more, without Docker.
-# The image is that of `make image`. For real use, see "Run in a container" in docs/OPERATIONS.md.
+# The image is that of `make image`. For real use, see "Run in a container" in docs/HOST.md.
 
 x-gateway: &gateway
   image: sttcp

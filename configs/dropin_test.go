@@ -186,7 +186,7 @@ func TestFilesPage(t *testing.T) {
 	labtest.Must(t, err)
 	main, services := strings.Replace(sub("[80]", "[7]"), "name: web", "name: echo", 1), 0
 	for _, s := range snippets {
-		if s.Language != "yaml" {
+		if s.Language != "yaml" || strings.HasPrefix(s.Text, "# on ") { // TestRecipes carries out the steps
 			continue
 		}
 		f := File{Text: []byte(main), DropIns: []DropIn{{Name: s.Place, Text: []byte(s.Text)}}}

@@ -189,7 +189,7 @@ test-full-serialized: lab
 	$(INSTALL) $(TEST_PACKAGES) mosquitto python3-paho-mqtt
 	$(TEST_FULL) -run TestSerialized sttcp/e2e/applications
 
-# Tries every application of docs/TESTED.md and docs/TUTORIAL.md, and writes their tables if all outcomes are those of the rows
+# Tries every application of docs/TESTED.md, and writes its tables if all outcomes are those of the rows
 # in e2e/applications. With CI=true, a test that lacks root fails instead of being skipped.
 applications: lab ftp-servers
 	$(INSTALL) $(FULL_PACKAGES) websocketd bc python3-websockets python3-django wordpress wordpress-theme-twentytwentythree \

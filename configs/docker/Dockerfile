@@ -1,5 +1,5 @@
 # The gateway's image, which `make image` builds. It has only the program and its licences: no configuration, no secret and no shell.
-# "Run in a container" in docs/OPERATIONS.md says which mounts and capabilities it needs.
+# "Run in a container" in docs/HOST.md says which mounts and capabilities it needs.
 FROM golang:1.27 AS build
 WORKDIR /src
 COPY go.mod go.sum ./

@@ -1,7 +1,7 @@
-# Tests the image with the commands of "Run in a container" in docs/OPERATIONS.md. demo.sh includes this file, and calls
+# Tests the image with the commands of "Run in a container" in docs/HOST.md. demo.sh includes this file, and calls
 # check_recipe. The gateway uses the network of the engine's host, and the servers of docker-compose.yml.
 
-recipe=$(sed -n '/^docker run /,/[^\\]$/p' docs/OPERATIONS.md)
+recipe=$(sed -n '/^docker run /,/[^\\]$/p' docs/HOST.md)
 capabilities=$(grep -oP -- '--cap-add \K\w+' <<<"$recipe")
 worker_capabilities='SETUID|SETGID|KILL'
 address=10.9.0.101

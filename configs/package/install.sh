@@ -28,9 +28,6 @@ gzip -9nf "$to"/share/man/man8/sttcp*.8
 
 copy "$doc" CHANGELOG.md docs/*.md
 sed -i 's|](\.\./configs/examples/|](examples/|g' "$doc"/*.md # the links must follow the files to their installed places
-copy "$doc/recipes" docs/recipes/*.md
-sed -i 's|](\.\./\.\./configs/examples/|](../examples/|g' "$doc"/recipes/*.md
-copy "$doc/reference" docs/reference/*.md
 copy "$doc/design" docs/design/*.md
 copy "$doc/examples" configs/examples/*.yaml configs/package/{alerts.yaml,grafana.json}
 for folder in ansible applications frr; do

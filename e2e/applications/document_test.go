@@ -3,7 +3,6 @@ package applications
 import (
 	_ "embed"
 	"fmt"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -20,19 +19,8 @@ var documentTemplate string
 // TestDocument checks that the document says what the rows say.
 func TestDocument(t *testing.T) { golden.File(t, "../../docs/TESTED.md", document(t)) }
 
-const programsHeader = "| program | client | verdict | why | primary killed |\n|---|---|---|---|---|\n"
-
-// programsTable matches the table of programs in docs/TUTORIAL.md.
-var programsTable = regexp.MustCompile(regexp.QuoteMeta(programsHeader) + `(\|.*\n)*`)
-
-// TestDocumentOfTry checks that the table of programs says what the rows say. The rest of its page is written by hand.
-func TestDocumentOfTry(t *testing.T) {
-	const path = "../../docs/TUTORIAL.md"
-	page, err := os.ReadFile(path)
-	if err != nil || !programsTable.Match(page) {
-		t.Fatalf("%s has no table of programs (error: %v)", path, err)
-	}
-	table := programsHeader
+// programsTable returns the rows of the table of programs for `sttcp try`.
+func programsTable() (table string) {
 	for _, p := range programs {
 		killed := untried
 		if p.verdict == works {
@@ -42,7 +30,7 @@ func TestDocumentOfTry(t *testing.T) {
 		}
 		table += fmt.Sprintf("| %s | %s | %s | %s | %s |\n", p.name, p.row.client, p.verdict, p.why, killed)
 	}
-	golden.File(t, path, programsTable.ReplaceAllLiteralString(string(page), table))
+	return table
 }
 
 // TestConfigurations checks that each row's file is valid, and that configs/examples/applications has no other files.
@@ -81,7 +69,7 @@ func document(t *testing.T) string {
 	}
 	page := template.Must(template.New("").Option("missingkey=error").Funcs(template.FuncMap{"wrap": wrap}).Parse(documentTemplate))
 	var text strings.Builder
-	if err := page.Execute(&text, map[string]any{"faults": faults, "rows": applications}); err != nil {
+	if err := page.Execute(&text, map[string]any{"faults": faults, "rows": applications, "programs": programsTable()}); err != nil {
 		t.Fatal(err)
 	}
 	return text.String()

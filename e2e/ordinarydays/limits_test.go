@@ -22,7 +22,8 @@ type knownLimit struct {
 
 // filesWithLimits are the pages of limits, and the source files that have a limit as a comment at its rule.
 var filesWithLimits = []string{
-	"docs/GUARANTEES.md", "docs/design/dataplane.md", "proxy/streams/join/doc.go",
+	"docs/GUARANTEES.md", "docs/HTTP.md", "docs/TWO-LEGS.md", "docs/DATA.md", "docs/TLS.md", "docs/BALANCING.md", "docs/CLUSTER.md",
+	"docs/design/dataplane.md", "proxy/streams/join/doc.go",
 	"proxy/dataplane/bpf/core/close.h", "proxy/dataplane/bpf/core/progress.h", "proxy/dataplane/bpf/tc/ends.h",
 }
 

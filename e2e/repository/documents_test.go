@@ -238,9 +238,7 @@ func TestLinksInDocuments(t *testing.T) {
 // TestBlocksOfRecipesAreSteps finds a block that TestRecipes in e2e could not carry out, without the cost of its lab.
 func TestBlocksOfRecipesAreSteps(t *testing.T) {
 	t.Chdir(top)
-	for _, page := range snippet.PagesWithSteps {
-		if _, err := snippet.Steps("docs/" + page); err != nil {
-			t.Error(err)
-		}
+	if _, err := snippet.Steps("docs/*.md"); err != nil {
+		t.Error(err)
 	}
 }

@@ -142,7 +142,7 @@ LANG=C.UTF-8 exec /usr/sbin/sshd -De -f "$0.conf"`
 	if err != nil {
 		return nil, err
 	}
-	if sshdHasPenalties() { // as docs/TLS.md asks of operators
+	if sshdHasPenalties() { // as docs/SSH.md asks of operators
 		exemption, err := login.ExemptionLines(nil, login.SSHDConfig{})
 		if err != nil {
 			return nil, err

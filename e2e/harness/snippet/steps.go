@@ -2,15 +2,10 @@ package snippet
 
 import (
 	"fmt"
+	"path/filepath"
 	"regexp"
 	"strings"
 )
-
-// PagesWithSteps are the pages in docs whose blocks are all steps. The other pages continue the tutorial.
-var PagesWithSteps = []string{
-	"TUTORIAL.md", "TROUBLESHOOTING.md",
-	"OPERATIONS.md", "OPERATIONS.md", "OPERATIONS.md", "CLUSTER.md", "CLUSTER.md",
-}
 
 // Step is a block that an operator carries out. Its first line is a comment in one of these forms:
 //
@@ -32,18 +27,40 @@ var firstLines = map[string]*regexp.Regexp{
 	"yaml": regexp.MustCompile(`^# on (\w+), (write|add to) (/\S+)\n`),
 }
 
-// Steps returns the steps of a document. A fenced block that is neither a step nor its output is an error, so that
-// no command can escape the test.
-func Steps(path string) ([]Step, error) {
+// isStep reports whether a block claims to be a step.
+func isStep(s Snippet) bool { return s.Language != Inline && strings.HasPrefix(s.Text, "# on ") }
+
+// Steps returns the steps of the documents that match a pattern. A section with a step is a recipe. In a recipe, a fenced block that is
+// neither a step nor its output is an error, so that no command can escape the test.
+func Steps(pattern string) (all []Step, err error) {
+	paths, _ := filepath.Glob(pattern) // a wrong pattern matches nothing
+	if len(paths) == 0 {
+		return nil, fmt.Errorf("no document matches %s", pattern)
+	}
+	for _, path := range paths {
+		steps, err := stepsOf(path)
+		if err != nil {
+			return nil, err
+		}
+		all = append(all, steps...)
+	}
+	return all, nil
+}
+
+func stepsOf(path string) ([]Step, error) {
 	snippets, err := Read(path)
 	if err != nil {
 		return nil, err
+	}
+	isRecipe := map[string]bool{}
+	for _, s := range snippets {
+		isRecipe[s.Section] = isRecipe[s.Section] || isStep(s)
 	}
 	var steps []Step
 	for i, s := range snippets {
 		followsCommands := i > 0 && snippets[i-1].Language == "sh"
 		switch pattern := firstLines[s.Language]; {
-		case s.Language == Inline:
+		case s.Language == Inline, !isRecipe[s.Section]:
 		case s.Language == "text" && followsCommands:
 			steps[len(steps)-1].Output = s.Text
 		case pattern != nil && pattern.MatchString(s.Text):
@@ -51,7 +68,7 @@ func Steps(path string) ([]Step, error) {
 			machines := strings.Split(strings.ReplaceAll(match[1], " and ", ", "), ", ")
 			steps = append(steps, Step{Snippet: s, Machines: machines, Replaces: match[2] == "write", File: match[3]})
 		default:
-			return nil, fmt.Errorf("%s: a test runs the blocks of this page: use sh or yaml with a first line such as "+
+			return nil, fmt.Errorf("%s: a test runs the blocks of this section: use sh or yaml with a first line such as "+
 				"\"# on g1\", or text for the output of the block before it (see snippet.Step)", s.Place)
 		}
 	}

@@ -25,7 +25,7 @@ import (
 	"sttcp/e2e/harness/world"
 )
 
-// TestRecipes carries out every block of the tutorial, the recipes and TROUBLESHOOTING.md as it is written, on machines with files
+// TestRecipes carries out every step of the manual as it is written, on machines with files
 // of their own. Each command must succeed, and print what the page shows. Only four programs are stand-ins, in
 // testdata/recipes/bin: apt, systemctl, journalctl, and ssh between the machines.
 func TestRecipes(t *testing.T) {
@@ -130,13 +130,9 @@ type stepList struct {
 }
 
 func readSteps(t *testing.T) *stepList {
-	list := &stepList{t: t}
-	for _, page := range snippet.PagesWithSteps {
-		steps, err := snippet.Steps("../../../docs/" + page)
-		labtest.Must(t, err)
-		list.steps = append(list.steps, steps...)
-	}
-	return list
+	steps, err := snippet.Steps("../../../docs/*.md")
+	labtest.Must(t, err)
+	return &stepList{t, steps}
 }
 
 // take removes and returns the steps of the sections, in the order of the arguments.

@@ -42,11 +42,11 @@ func TestKindsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, section, _ := strings.Cut(string(text), "## Findings\n")
+	_, section, _ := strings.Cut(string(text), "## Warnings\n")
 	section, _, _ = strings.Cut(section, "\n#")
 	for kind := range kindDefinitions {
 		if !strings.Contains(section, "`"+string(kind)+"`") {
-			t.Errorf("the section Findings of docs/MONITORING.md does not explain %s", kind)
+			t.Errorf("the section Warnings of docs/MONITORING.md does not explain %s", kind)
 		}
 	}
 }

@@ -9,7 +9,7 @@ import (
 )
 
 // AcceptCalls lets other nodes send this node requests for operators' commands (see Call). Call it before Start.
-func (m *LocalNode) AcceptCalls(accept func(node string) link.Responder) { m.accept = accept }
+func (l *LocalNode) AcceptCalls(accept func(node string) link.Responder) { l.accept = accept }
 
 func (h linkHandler) Accept(node string) (link.Responder, error) {
 	if h.accept == nil {
@@ -22,14 +22,14 @@ func (h linkHandler) Accept(node string) (link.Responder, error) {
 type RequestFunc func(request []byte, progress func([]byte)) ([]byte, error)
 
 // Call opens a stream for requests to another node. The stream lasts until ctx ends.
-func (m *LocalNode) Call(ctx context.Context, node string) (RequestFunc, error) {
-	m.mu.Lock()
-	known := m.peers[node]
-	m.mu.Unlock()
+func (l *LocalNode) Call(ctx context.Context, node string) (RequestFunc, error) {
+	l.mu.Lock()
+	known := l.peers[node]
+	l.mu.Unlock()
 	if known == nil {
 		return nil, errors.New("gossip has not discovered the node")
 	}
-	call, err := m.link.Call(ctx, node, known.Link)
+	call, err := l.link.Call(ctx, node, known.Link)
 	if err != nil {
 		return nil, err
 	}
@@ -38,10 +38,10 @@ func (m *LocalNode) Call(ctx context.Context, node string) (RequestFunc, error) 
 
 // WatchShards starts watching the shards that this gateway serves. The returned function lists those that it has served
 // without interruption since. A count of connections made in between is complete only for these shards.
-func (m *LocalNode) WatchShards() (kept func() []string) {
+func (l *LocalNode) WatchShards() (kept func() []string) {
 	since := now()
 	hasServed := func(machine *role.StateMachine) bool { return machine.HasServedSince(since) }
-	served := m.electionsWhere(hasServed)
+	served := l.electionsWhere(hasServed)
 	return func() (names []string) {
 		for _, e := range served {
 			if query(e, hasServed) {

@@ -95,7 +95,7 @@ func newStandby(t *testing.T, name string, voters ...string) *ShardElection {
 // takesOver runs the checks for some leases, and reports whether the gateway has become active.
 func takesOver(e *ShardElection) bool {
 	for range 100 {
-		e.m.checkAll()
+		e.node.checkAll()
 		e.machine.Tick(now().Add(time.Hour))
 	}
 	return e.machine.State().Active
@@ -115,18 +115,18 @@ func TestTakeoverWithoutNames(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			e := newStandby(t, c.name, c.voters...)
-			e.m.awaitsNames = func() bool { return true }
-			onlyServer := e.m.ask
+			e.node.awaitsNames = func() bool { return true }
+			onlyServer := e.node.ask
 			if c.wasServed {
-				e.m.ask = func(context.Context, netip.AddrPort) bool { return true }
-				e.m.checkAll()
+				e.node.ask = func(context.Context, netip.AddrPort) bool { return true }
+				e.node.checkAll()
 				synctest.Wait() // for the connection to the server, which the round did not need
 			}
-			e.m.ask = onlyServer
+			e.node.ask = onlyServer
 			if got := takesOver(e); got != c.want {
 				t.Errorf("%+v: takeover is %t", c, got)
 			}
-			e.m.awaitsNames = func() bool { return false }
+			e.node.awaitsNames = func() bool { return false }
 			if !takesOver(e) {
 				t.Errorf("%+v: no takeover with DNS", c)
 			}
@@ -141,7 +141,7 @@ func TestServicePortIsSignOfLife(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			e := newStandby(t, "g1", "g1", "g2")
 			e.cfg.Services = append(e.cfg.Services, configs.Service{Ports: []configs.PortRange{{First: 81, Last: 81}}, Stateful: isStateful})
-			e.m.askService = func(_ context.Context, addr netip.AddrPort) bool { return addr.String() == "10.0.0.100:81" }
+			e.node.askService = func(_ context.Context, addr netip.AddrPort) bool { return addr.String() == "10.0.0.100:81" }
 			if got := takesOver(e); got != isStateful {
 				t.Errorf("stateful is %t, takeover is %t", isStateful, got)
 			}

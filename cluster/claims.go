@@ -12,15 +12,15 @@ import (
 // which shards it serves, and in which term: its claims. Otherwise both gateways could stay active forever.
 
 // publishClaims passes this gateway's claims to gossip.
-func (m *LocalNode) publishClaims() {
+func (l *LocalNode) publishClaims() {
 	var claims []membership.ActiveClaim
-	for _, e := range m.elections {
+	for _, e := range l.elections {
 		r := query(e, func(machine *role.StateMachine) role.ShardReport { return machine.Report(now()) })
 		if r.Serving && r.Active || r.HasJustServed {
 			claims = append(claims, membership.ActiveClaim{Shard: e.cfg.Name, Term: r.Term, IsActive: r.Serving})
 		}
 	}
-	m.gossip.SetClaims(claims)
+	l.gossip.SetClaims(claims)
 }
 
 // applyClaims passes the claims of live nodes without a stream to the elections, in place of their reports. Such a node counts as
@@ -28,15 +28,15 @@ func (m *LocalNode) publishClaims() {
 //
 // It waits for one lease period after a stream ends. If the node's daemon died, gossip will have noticed by then, and this standby
 // correctly remains in sync.
-func (m *LocalNode) applyClaims() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for name, node := range m.peers {
-		if !m.isKnownOnlyByGossip(node) || time.Since(node.unconnectedSince) < m.timing().Lease {
+func (l *LocalNode) applyClaims() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for name, node := range l.peers {
+		if !l.isKnownOnlyByGossip(node) || time.Since(node.unconnectedSince) < l.timing().Lease {
 			continue
 		}
-		for _, e := range m.elections {
-			if c, exists := m.gossip.ClaimOf(name, e.cfg.Name); exists {
+		for _, e := range l.elections {
+			if c, exists := l.gossip.ClaimOf(name, e.cfg.Name); exists {
 				state := election.Advertisement{Term: c.Term, Active: c.IsActive, Eligibility: election.Ineligible}
 				e.setPeerReport(name, role.ShardReport{Advertisement: state, Serving: c.IsActive, HasJustServed: !c.IsActive})
 			} else {
@@ -47,11 +47,11 @@ func (m *LocalNode) applyClaims() {
 }
 
 // isClaimed reports whether a live node without a stream claims to be active for a shard.
-func (m *LocalNode) isClaimed(shard string) bool {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, node := range m.peers {
-		if m.claims(node, shard) {
+func (l *LocalNode) isClaimed(shard string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, node := range l.peers {
+		if l.claims(node, shard) {
 			return true
 		}
 	}
@@ -59,15 +59,15 @@ func (m *LocalNode) isClaimed(shard string) bool {
 }
 
 // claims reports whether a node is alive, has no stream, and claims to be active for a shard. The caller holds mu.
-func (m *LocalNode) claims(node *peer, shard string) bool {
-	if !m.isKnownOnlyByGossip(node) {
+func (l *LocalNode) claims(node *peer, shard string) bool {
+	if !l.isKnownOnlyByGossip(node) {
 		return false
 	}
-	c, _ := m.gossip.ClaimOf(node.Name, shard)
+	c, _ := l.gossip.ClaimOf(node.Name, shard)
 	return c.IsActive
 }
 
 // isKnownOnlyByGossip reports whether a node is alive, but has no stream to this node. The caller holds mu.
-func (m *LocalNode) isKnownOnlyByGossip(node *peer) bool {
-	return node.silentSince.IsZero() && !m.isConnected(node.Name)
+func (l *LocalNode) isKnownOnlyByGossip(node *peer) bool {
+	return node.silentSince.IsZero() && !l.isConnected(node.Name)
 }

@@ -14,32 +14,32 @@ import (
 // AwaitStandbys returns when the other gateways have applied all changes of connections that happened before the call, and have received
 // the decisions about servers. It does not wait for gateways without a stream or that gossip has declared dead. After one lease period, or
 // when ctx ends, it gives up and returns the names of the gateways that have not confirmed.
-func (m *LocalNode) AwaitStandbys(ctx context.Context) (late []string) {
-	for _, e := range m.elections {
+func (l *LocalNode) AwaitStandbys(ctx context.Context) (late []string) {
+	for _, e := range l.elections {
 		e.readDecisions()
 	}
-	barrier := m.requestBarrier()
-	ctx, cancel := context.WithTimeout(ctx, m.timing().Lease)
+	barrier := l.requestBarrier()
+	ctx, cancel := context.WithTimeout(ctx, l.timing().Lease)
 	defer cancel()
-	_ = m.mu.await(ctx, func() bool { // late tells the caller about a timeout
-		late = m.gatewaysBefore(barrier)
+	_ = l.mu.await(ctx, func() bool { // late tells the caller about a timeout
+		late = l.gatewaysBefore(barrier)
 		return len(late) == 0
 	})
 	return late
 }
 
 // requestBarrier makes sendUpdates send a new barrier to all gateways and returns its number.
-func (m *LocalNode) requestBarrier() uint64 {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	m.barrier++
-	signal(m.unsent)
-	return m.barrier
+func (l *LocalNode) requestBarrier() uint64 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.barrier++
+	signal(l.unsent)
+	return l.barrier
 }
 
 // hasConfirmed reports whether a node has confirmed a barrier. The caller holds mu.
-func (m *LocalNode) hasConfirmed(node string, barrier uint64) bool {
-	for _, s := range m.senders {
+func (l *LocalNode) hasConfirmed(node string, barrier uint64) bool {
+	for _, s := range l.senders {
 		if s.Node == node && s.confirmed >= barrier {
 			return true
 		}
@@ -48,9 +48,9 @@ func (m *LocalNode) hasConfirmed(node string, barrier uint64) bool {
 }
 
 // gatewaysBefore returns the live gateways that have not confirmed a barrier, sorted. The caller holds mu.
-func (m *LocalNode) gatewaysBefore(barrier uint64) (names []string) {
-	for _, s := range m.senders {
-		if s.isGateway && s.confirmed < barrier && m.peers[s.Node].silentSince.IsZero() {
+func (l *LocalNode) gatewaysBefore(barrier uint64) (names []string) {
+	for _, s := range l.senders {
+		if s.isGateway && s.confirmed < barrier && l.peers[s.Node].silentSince.IsZero() {
 			names = append(names, s.Node)
 		}
 	}
@@ -59,15 +59,15 @@ func (m *LocalNode) gatewaysBefore(barrier uint64) (names []string) {
 }
 
 // confirm answers another gateway's barrier.
-func (m *LocalNode) confirm(node string, barrier *link.Barrier) {
-	m.sendTo(node, &link.Update{Kind: &link.Update_Confirmation{Confirmation: barrier}})
+func (l *LocalNode) confirm(node string, barrier *link.Barrier) {
+	l.sendTo(node, &link.Update{Kind: &link.Update_Confirmation{Confirmation: barrier}})
 }
 
 // recordConfirmation records that a node has confirmed a barrier. Confirmations meant for an earlier daemon of this node are
 // ignored.
-func (m *LocalNode) recordConfirmation(node string, barrier *link.Barrier) {
-	m.mu.change(func() {
-		for _, s := range m.senders {
+func (l *LocalNode) recordConfirmation(node string, barrier *link.Barrier) {
+	l.mu.change(func() {
+		for _, s := range l.senders {
 			if s.Node == node && barrier.Number <= s.barrier {
 				s.confirmed = max(s.confirmed, barrier.Number)
 			}

@@ -10,7 +10,7 @@ import (
 func (e *ShardElection) requestHandover(r role.RequestHandover) {
 	e.awaitSyncPromise()
 	request := &link.HandoverRequest{VirtualIp: e.cfg.Name, Term: r.Term}
-	e.m.sendTo(r.From, &link.Update{Kind: &link.Update_HandoverRequest{HandoverRequest: request}})
+	e.node.sendTo(r.From, &link.Update{Kind: &link.Update_HandoverRequest{HandoverRequest: request}})
 }
 
 // addHandoverPart handles a part of the predecessor's reply. A part with connections shows that the predecessor has paused them.
@@ -28,7 +28,7 @@ func (e *ShardElection) addHandoverPart(node string, part *link.HandoverPart) {
 func (e *ShardElection) replyToSuccessor(node string, term uint64) {
 	send := func(batch []byte) bool {
 		part := &link.HandoverPart{VirtualIp: e.cfg.Name, Term: term, Batch: bytes.Clone(batch)}
-		e.m.sendTo(node, &link.Update{Kind: &link.Update_HandoverPart{HandoverPart: part}})
+		e.node.sendTo(node, &link.Update{Kind: &link.Update_HandoverPart{HandoverPart: part}})
 		return true
 	}
 	if query(e, (*role.StateMachine).IsServing) {
@@ -56,4 +56,6 @@ func (e *ShardElection) followRoute() {
 func (e *ShardElection) Wake() { signal(e.news) }
 
 // endOfPause returns the end of a pause that begins now, in nanoseconds of CLOCK_BOOTTIME.
-func (e *ShardElection) endOfPause() uint64 { return uint64(now().Add(e.m.timing().Lease).UnixNano()) }
+func (e *ShardElection) endOfPause() uint64 {
+	return uint64(now().Add(e.node.timing().Lease).UnixNano())
+}

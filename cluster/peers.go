@@ -39,56 +39,56 @@ type incomingStream struct {
 
 // nodeUp connects to a node that gossip has found. If the same daemon was silent only for a short time, its streams
 // are kept.
-func (m *LocalNode) nodeUp(node membership.Node) {
-	m.mu.change(func() { m.addPeer(node) }) // AwaitPromised may be waiting for a witness
+func (l *LocalNode) nodeUp(node membership.Node) {
+	l.mu.change(func() { l.addPeer(node) }) // AwaitPromised may be waiting for a witness
 }
 
 // addPeer does the work of nodeUp. The caller holds mu.
-func (m *LocalNode) addPeer(node membership.Node) {
-	if known := m.peers[node.Name]; known != nil {
-		wasSilentLong := !known.silentSince.IsZero() && time.Since(known.silentSince) >= m.timing().Lease
+func (l *LocalNode) addPeer(node membership.Node) {
+	if known := l.peers[node.Name]; known != nil {
+		wasSilentLong := !known.silentSince.IsZero() && time.Since(known.silentSince) >= l.timing().Lease
 		if known.Node == node && !wasSilentLong {
 			known.silentSince = time.Time{}
-			m.applyReceived(node.Name)
+			l.applyReceived(node.Name)
 			return
 		}
-		m.link.Disconnect(node.Name)
+		l.link.Disconnect(node.Name)
 	}
-	m.peers[node.Name] = &peer{Node: node, unconnectedSince: time.Now()}
-	m.notifyAll(func(machine *role.StateMachine) { machine.SetWitness(node.Name, node.Role == configs.RoleWitness) })
-	m.log.Info(LogNodeUp, "node", node.Name)
-	m.link.Connect(node.Name, node.Link)
+	l.peers[node.Name] = &peer{Node: node, unconnectedSince: time.Now()}
+	l.notifyAll(func(machine *role.StateMachine) { machine.SetWitness(node.Name, node.Role == configs.RoleWitness) })
+	l.log.Info(LogNodeUp, "node", node.Name)
+	l.link.Connect(node.Name, node.Link)
 }
 
 // isWitness reports whether gossip has found a node to be a witness. The caller holds mu.
-func (m *LocalNode) isWitness(node string) bool {
-	known := m.peers[node]
+func (l *LocalNode) isWitness(node string) bool {
+	known := l.peers[node]
 	return known != nil && known.Role == configs.RoleWitness
 }
 
 // nodeDown removes a node that gossip has declared dead or stopped from the elections. Its streams stay open.
-func (m *LocalNode) nodeDown(node string) {
-	m.mu.change(func() {
-		if known := m.peers[node]; known != nil && known.silentSince.IsZero() {
-			m.log.Warn(LogNodeSilent, "node", node)
+func (l *LocalNode) nodeDown(node string) {
+	l.mu.change(func() {
+		if known := l.peers[node]; known != nil && known.silentSince.IsZero() {
+			l.log.Warn(LogNodeSilent, "node", node)
 			known.silentSince = time.Now()
 		}
-		m.removeFromElections(node)
+		l.removeFromElections(node)
 	})
 }
 
 // removeFromElections removes a node from the elections of all shards.
-func (m *LocalNode) removeFromElections(node string) {
-	m.notifyAll(func(machine *role.StateMachine) { machine.RemovePeer(now(), node) })
+func (l *LocalNode) removeFromElections(node string) {
+	l.notifyAll(func(machine *role.StateMachine) { machine.RemovePeer(now(), node) })
 }
 
 // applyReceived passes a node's latest states to the elections. It is idempotent. The caller holds mu.
-func (m *LocalNode) applyReceived(node string) {
-	received := m.receivers[node]
+func (l *LocalNode) applyReceived(node string) {
+	received := l.receivers[node]
 	if received == nil {
 		return
 	}
-	for _, e := range m.elections {
+	for _, e := range l.elections {
 		if s, ok := received.states[e.cfg.Name]; ok {
 			e.setPeerReport(node, s.ShardReport)
 		}
@@ -222,13 +222,13 @@ func (h linkHandler) update(node string, change func(*incomingStream)) {
 // removeUnlessAlive handles a node that sends updates while gossip still considers it dead. The updates have put it back into the
 // elections. If it failed again now, gossip would report nothing, and the node would stay there forever. So it is removed after one lease
 // period, unless gossip has found it alive by then. The caller holds mu.
-func (m *LocalNode) removeUnlessAlive(node *peer) {
+func (l *LocalNode) removeUnlessAlive(node *peer) {
 	since := node.silentSince
-	time.AfterFunc(m.timing().Lease, func() {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		if m.peers[node.Name] == node && node.silentSince.Equal(since) {
-			m.removeFromElections(node.Name)
+	time.AfterFunc(l.timing().Lease, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if l.peers[node.Name] == node && node.silentSince.Equal(since) {
+			l.removeFromElections(node.Name)
 		}
 	})
 }

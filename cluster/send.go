@@ -64,7 +64,7 @@ type sendPlan struct {
 
 // sendUpdates sends changes to the other nodes until the node is closed. It sends changed connections before a changed state, so that when
 // a successor reads that it must take over, it already knows all connections.
-func (m *LocalNode) sendUpdates() {
+func (l *LocalNode) sendUpdates() {
 	pause := time.NewTimer(0)
 	defer pause.Stop()
 	var woken <-chan struct{}
@@ -72,29 +72,29 @@ func (m *LocalNode) sendUpdates() {
 	defer underWay.stop()
 	for {
 		select {
-		case <-m.ctx.Done():
+		case <-l.ctx.Done():
 			return
 		case <-pause.C:
 		case <-woken:
-		case <-m.unsent:
+		case <-l.unsent:
 		}
-		r := m.nextRound(underWay)
+		r := l.nextRound(underWay)
 		interval := sleepEvery
-		woken = m.replication.NextChange()
+		woken = l.replication.NextChange()
 		if r.isServing && woken == nil {
 			interval = idleEvery
 		}
-		m.replication.Changes(func(batch []byte) bool {
+		l.replication.Changes(func(batch []byte) bool {
 			interval = r.interval
 			r.changesTo.sendConnections(batch)
 			return true
 		})
 		r.statesTo.send(r.states)
-		underWay.begin(r.snapshotTo, m.replication)
+		underWay.begin(r.snapshotTo, l.replication)
 		if len(underWay) > 0 {
 			interval = changesEvery // even after the last batch, because a barrier or a sync promise may be waiting for it
 		}
-		underWay.advance(m.replication)
+		underWay.advance(l.replication)
 		pause.Reset(interval)
 		if len(r.barrierTo) > 0 {
 			r.barrierTo.send(&link.Update{Kind: &link.Update_Barrier{Barrier: &link.Barrier{Number: r.barrier}}})
@@ -107,12 +107,12 @@ func (m *LocalNode) sendUpdates() {
 
 // nextRound returns what to send now, and marks it as sent. A stream receives a barrier or a sync promise only after its snapshot is
 // complete, or the standby would confirm or trust connections that it does not have yet.
-func (m *LocalNode) nextRound(underWay tableSnapshots) (r sendPlan) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	hasNewState := m.hasNewStates.Swap(false)
-	r.isServing = slices.ContainsFunc(m.elections, func(e *ShardElection) bool { return query(e, (*role.StateMachine).IsServing) })
-	for _, s := range m.senders {
+func (l *LocalNode) nextRound(underWay tableSnapshots) (r sendPlan) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	hasNewState := l.hasNewStates.Swap(false)
+	r.isServing = slices.ContainsFunc(l.elections, func(e *ShardElection) bool { return query(e, (*role.StateMachine).IsServing) })
+	for _, s := range l.senders {
 		if hasNewState || s.needsSnapshot {
 			r.statesTo = append(r.statesTo, s)
 		}
@@ -129,18 +129,18 @@ func (m *LocalNode) nextRound(underWay tableSnapshots) (r sendPlan) {
 		if !s.isGateway || awaitsSnapshot {
 			continue
 		}
-		if s.barrier < m.barrier {
+		if s.barrier < l.barrier {
 			r.barrierTo = append(r.barrierTo, s)
-			s.barrier = m.barrier
+			s.barrier = l.barrier
 		}
-		if update := m.takeSyncPromise(s.Node); update != nil {
+		if update := l.takeSyncPromise(s.Node); update != nil {
 			r.syncPromises = append(r.syncPromises, unicastUpdate{s, update})
 		}
 	}
-	r.barrier = m.barrier
-	r.interval = m.changesInterval()
+	r.barrier = l.barrier
+	r.interval = l.changesInterval()
 	if len(r.statesTo) > 0 {
-		r.states = m.states(slices.DeleteFunc(slices.Clone(m.cfg.Cluster.Voters), m.isConnected))
+		r.states = l.states(slices.DeleteFunc(slices.Clone(l.cfg.Cluster.Voters), l.isConnected))
 	}
 	return r
 }
@@ -153,10 +153,10 @@ type shardAdvertisement struct {
 }
 
 // states returns the update with this gateway's state for each shard.
-func (m *LocalNode) states(unconnected []string) *link.Update {
+func (l *LocalNode) states(unconnected []string) *link.Update {
 	reading := clock.ReadingAt(time.Now())
 	states := &link.States{Boot: reading.Boot, SinceBoot: int64(reading.SinceBoot)}
-	for _, e := range m.elections {
+	for _, e := range l.elections {
 		s := shardAdvertisement{ShardReport: query(e, func(machine *role.StateMachine) role.ShardReport { return machine.Report(now()) })}
 		s.Marks = e.localShard.Marks()
 		if e.needsLease() {
@@ -168,39 +168,39 @@ func (m *LocalNode) states(unconnected []string) *link.Update {
 }
 
 // sendStates makes sendUpdates send the states to all nodes.
-func (m *LocalNode) sendStates() {
-	m.hasNewStates.Store(true)
-	signal(m.unsent)
+func (l *LocalNode) sendStates() {
+	l.hasNewStates.Store(true)
+	signal(l.unsent)
 }
 
 // changesInterval returns how long changes are batched before they are replicated. A longer interval saves wake-ups, but a
 // crash resets the connections that are not replicated yet. If n gateways share the traffic (`spread`), each gets 1/n of the
 // new connections, so it can wait n times as long for the same loss.
-func (m *LocalNode) changesInterval() time.Duration {
-	holders := map[string]bool{m.cfg.Node.Name: true}
-	for _, e := range m.elections {
+func (l *LocalNode) changesInterval() time.Duration {
+	holders := map[string]bool{l.cfg.Node.Name: true}
+	for _, e := range l.elections {
 		if e.cfg.Of.Spread {
-			holders[cmp.Or(e.Active(), m.cfg.Node.Name)] = true
+			holders[cmp.Or(e.Active(), l.cfg.Node.Name)] = true
 		}
 	}
 	return min(changesEvery*time.Duration(len(holders)), idleEvery)
 }
 
 // requestSnapshots makes sendUpdates send all states and connections to all nodes again.
-func (m *LocalNode) requestSnapshots() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, s := range m.senders {
+func (l *LocalNode) requestSnapshots() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range l.senders {
 		s.needsSnapshot = true
 	}
-	signal(m.unsent)
+	signal(l.unsent)
 }
 
 // sendTo sends an update to one node. The update is lost if no stream to this node is open.
-func (m *LocalNode) sendTo(node string, update *link.Update) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, s := range m.senders {
+func (l *LocalNode) sendTo(node string, update *link.Update) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range l.senders {
 		if s.Node == node {
 			s.Send(update)
 		}

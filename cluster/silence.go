@@ -26,19 +26,19 @@ func RestartGrace(timing configs.Timing) time.Duration { return role.Lifetime(to
 // judgeSilence counts a check without a reply, in a series that began while gossip still had the active gateway. It reports
 // the series to the election when the outage is known to be longer than toleratedOutage.
 func (e *ShardElection) judgeSilence() {
-	timeout := e.m.addressTimeout()
+	timeout := e.node.addressTimeout()
 	if e.silentChecks++; e.silentChecks == 1 {
 		e.watch(func(w *insync.StandbySyncTracker) { e.silentSince = w.RenewalDueAt() })
 		if e.repliedAt.After(e.silentSince) {
 			e.silentSince = e.repliedAt
 		}
 	}
-	left := e.silentSince.Add(toleratedOutage(e.m.timing())).Sub(now())
+	left := e.silentSince.Add(toleratedOutage(e.node.timing())).Sub(now())
 	if left >= timeout || e.silentChecks < minSilentChecks {
 		return
 	}
 	time.Sleep(left)
-	gossip, cancel := context.WithTimeout(e.m.ctx, timeout) // its verdict is often moments away, and would wait for the next check
+	gossip, cancel := context.WithTimeout(e.node.ctx, timeout) // its verdict is often moments away, and would wait for the next check
 	defer cancel()
 	if e.await(gossip, (*role.StateMachine).MustCheckAddress) != nil {
 		return
@@ -47,7 +47,7 @@ func (e *ShardElection) judgeSilence() {
 	e.localShard.RemoveNeighbours()
 	isTaken := e.hasAddressReply(timeout / 5)
 	e.silentChecks = 0
-	if e.m.ctx.Err() != nil { // the attempts were cancelled
+	if e.node.ctx.Err() != nil { // the attempts were cancelled
 		return
 	}
 	e.notify(func(machine *role.StateMachine) {

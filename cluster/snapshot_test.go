@@ -31,15 +31,15 @@ type crowded struct {
 func (*crowded) NextChange() <-chan struct{}      { return nil }
 func (*crowded) Sessions(yield func([]byte) bool) { yield([]byte("sessions")) }
 
-func (g *crowded) Changes(yield func([]byte) bool) {
-	if g.rounds.Add(1); g.hasChange.Swap(false) {
+func (c *crowded) Changes(yield func([]byte) bool) {
+	if c.rounds.Add(1); c.hasChange.Swap(false) {
 		yield([]byte("change"))
 	}
 }
 
-func (g *crowded) Snapshot(yield func([]byte) bool) {
-	for batch := make([]byte, 16<<10); g.read.Load() < manyBatches && yield(batch); {
-		g.read.Add(1)
+func (c *crowded) Snapshot(yield func([]byte) bool) {
+	for batch := make([]byte, 16<<10); c.read.Load() < manyBatches && yield(batch); {
+		c.read.Add(1)
 	}
 }
 

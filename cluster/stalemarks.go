@@ -15,9 +15,9 @@ import (
 func (e *ShardElection) exchangeMarks() {
 	if own := e.localShard.Marks(); !bytes.Equal(own, e.ownMarks) {
 		e.ownMarks = own
-		e.m.sendStates()
+		e.node.sendStates()
 	}
-	heard, isServed := e.m.marksOfPeers(e.cfg.Name)
+	heard, isServed := e.node.marksOfPeers(e.cfg.Name)
 	if isServed != e.isServedElsewhere || !maps.EqualFunc(heard, e.receivedStaleMarks, bytes.Equal) {
 		e.receivedStaleMarks = heard
 		e.isServedElsewhere = isServed
@@ -27,12 +27,12 @@ func (e *ShardElection) exchangeMarks() {
 
 // marksOfPeers returns a shard's marks at each live gateway that has sent its state. It also lists each known witness, without marks.
 // isServed is true if one of these gateways serves the shard.
-func (m *LocalNode) marksOfPeers(shard string) (heard map[string][]byte, isServed bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
+func (l *LocalNode) marksOfPeers(shard string) (heard map[string][]byte, isServed bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	heard = map[string][]byte{}
-	for name, node := range m.peers {
-		received := m.receivers[name]
+	for name, node := range l.peers {
+		received := l.receivers[name]
 		switch {
 		case node.Role == configs.RoleWitness:
 			heard[name] = nil

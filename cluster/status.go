@@ -31,26 +31,26 @@ func (n Node) HasOtherConfiguration() bool {
 
 // Nodes returns the status of all voters and of the other live nodes, sorted by name. A voter that this daemon has never heard is dead
 // and has only a name, so that a reload does not hide it.
-func (m *LocalNode) Nodes() (out []Node) {
-	if m.gossip == nil {
+func (l *LocalNode) Nodes() (out []Node) {
+	if l.gossip == nil {
 		return nil
 	}
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, n := range m.gossip.Nodes() {
-		if !n.Alive && !slices.Contains(m.cfg.Cluster.Voters, n.Name) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, n := range l.gossip.Nodes() {
+		if !n.Alive && !slices.Contains(l.cfg.Cluster.Voters, n.Name) {
 			continue
 		}
-		isSelf := n.Name == m.cfg.Node.Name
+		isSelf := n.Name == l.cfg.Node.Name
 		out = append(out, Node{
 			Name: n.Name, Role: string(n.Role), Version: n.Version, Alive: n.Alive, ConfigMatches: n.ConfigMatches,
-			Self: isSelf, Link: n.Link, Connected: m.isConnected(n.Name), MaxConnections: n.MaxConnections, Namesake: n.Namesake,
+			Self: isSelf, Link: n.Link, Connected: l.isConnected(n.Name), MaxConnections: n.MaxConnections, Namesake: n.Namesake,
 			Certificates: n.Certificates,
 		})
 	}
-	for _, name := range m.cfg.Cluster.Voters {
+	for _, name := range l.cfg.Cluster.Voters {
 		if !slices.ContainsFunc(out, func(n Node) bool { return n.Name == name }) {
-			out = append(out, Node{Name: name, Connected: m.isConnected(name)})
+			out = append(out, Node{Name: name, Connected: l.isConnected(name)})
 		}
 	}
 	slices.SortFunc(out, func(a, b Node) int { return strings.Compare(a.Name, b.Name) })
@@ -58,8 +58,8 @@ func (m *LocalNode) Nodes() (out []Node) {
 }
 
 // isConnected reports whether node is the local node, or has an open stream to the local node. The caller holds mu.
-func (m *LocalNode) isConnected(node string) bool {
-	return node == m.cfg.Node.Name || m.receivers[node] != nil
+func (l *LocalNode) isConnected(node string) bool {
+	return node == l.cfg.Node.Name || l.receivers[node] != nil
 }
 
 // VirtualIP is the status of a virtual IP as seen by this node.
@@ -92,8 +92,8 @@ func (v VirtualIP) Standby(nodes []Node) (out []string) {
 }
 
 // VirtualIPs returns the status of all virtual IPs, in the order of the configuration.
-func (m *LocalNode) VirtualIPs() (out []VirtualIP) {
-	for _, e := range m.elections {
+func (l *LocalNode) VirtualIPs() (out []VirtualIP) {
+	for _, e := range l.elections {
 		status := query(e, func(machine *role.StateMachine) VirtualIP {
 			return VirtualIP{
 				Name: e.cfg.Name, Active: machine.Holder(), Term: machine.State().Term, Synced: machine.Synced(),
@@ -101,9 +101,9 @@ func (m *LocalNode) VirtualIPs() (out []VirtualIP) {
 			}
 		})
 		if e.lacksSyncPromiseOf(status.Active) {
-			status.Synced = slices.DeleteFunc(status.Synced, func(name string) bool { return name == m.cfg.Node.Name })
+			status.Synced = slices.DeleteFunc(status.Synced, func(name string) bool { return name == l.cfg.Node.Name })
 		}
-		status.WithoutMajority = m.gatewaysWithoutMajority(e.cfg.Name)
+		status.WithoutMajority = l.gatewaysWithoutMajority(e.cfg.Name)
 		if e.cfg.Of.Spread {
 			status.ShardOf = e.cfg.Of.Name
 		}
@@ -113,13 +113,13 @@ func (m *LocalNode) VirtualIPs() (out []VirtualIP) {
 }
 
 // gatewaysWithoutMajority returns the other gateways that could not win the lease for a shard without this node's vote.
-func (m *LocalNode) gatewaysWithoutMajority(shard string) (names []string) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	voters := m.cfg.Cluster.Voters
-	for name, received := range m.receivers {
+func (l *LocalNode) gatewaysWithoutMajority(shard string) (names []string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	voters := l.cfg.Cluster.Voters
+	for name, received := range l.receivers {
 		unconnected := received.states[shard].Unconnected
-		isLost := func(voter string) bool { return voter == m.cfg.Node.Name || slices.Contains(unconnected, voter) }
+		isLost := func(voter string) bool { return voter == l.cfg.Node.Name || slices.Contains(unconnected, voter) }
 		if left := slices.DeleteFunc(slices.Clone(voters), isLost); len(unconnected) > 0 && len(left) <= len(voters)/2 {
 			names = append(names, name)
 		}

@@ -13,8 +13,8 @@ import (
 
 // Switchover makes another gateway active for a virtual IP that this gateway serves. If to is "", it chooses the best one. It returns when
 // the other gateway serves the virtual IP, or with an error if none has taken over within one lease period.
-func (m *LocalNode) Switchover(shard, to string) error {
-	e := m.Election(shard)
+func (l *LocalNode) Switchover(shard, to string) error {
+	e := l.Election(shard)
 	if e == nil {
 		return fmt.Errorf("virtual IP %q is not configured", shard)
 	}
@@ -22,7 +22,7 @@ func (m *LocalNode) Switchover(shard, to string) error {
 }
 
 func (e *ShardElection) switchOver(to string) error {
-	m, shard := e.m, e.cfg.Name
+	m, shard := e.node, e.cfg.Name
 	e.switching.Lock()
 	defer e.switching.Unlock()
 	if _, err := e.chooseSuccessor(to); err != nil { // first, so that a refusal disturbs no client
@@ -58,7 +58,7 @@ const syncWithin = 3 * time.Second
 
 // awaitSuccessor waits, for a limited time, until a gateway is ready to take over: to, or any gateway if to is "".
 func (e *ShardElection) awaitSuccessor(to string) {
-	ctx, cancel := context.WithTimeout(e.m.ctx, syncWithin)
+	ctx, cancel := context.WithTimeout(e.node.ctx, syncWithin)
 	defer cancel()
 	isWanted := func(name string) bool { return to == "" || name == to }
 	_ = e.await(ctx, func(machine *role.StateMachine) bool { // chooseSuccessor explains a failure
@@ -71,7 +71,7 @@ func (e *ShardElection) chooseSuccessor(to string) (string, error) {
 	e.awaitSuccessor(to)
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	shard, self := e.cfg.Name, e.m.cfg.Node.Name
+	shard, self := e.cfg.Name, e.node.cfg.Node.Name
 	ready := e.machine.Successors()
 	if !e.machine.IsServing() {
 		return "", fmt.Errorf("virtual IP %s is served by %s, not by this gateway", shard, cmp.Or(e.machine.Active(), "no gateway"))
@@ -83,7 +83,7 @@ func (e *ShardElection) chooseSuccessor(to string) (string, error) {
 	if !slices.Contains(ready, to) {
 		return "", fmt.Errorf("%s cannot take over virtual IP %s; candidates: %v", to, shard, ready)
 	}
-	ranking := candidates(e.cfg.Prefer, e.m.cfg.Cluster.Voters)
+	ranking := candidates(e.cfg.Prefer, e.node.cfg.Cluster.Voters)
 	prefersSelf := slices.Index(ranking, to) > slices.Index(ranking, self)
 	if e.cfg.Preempt && prefersSelf {
 		return "", fmt.Errorf("virtual IP %s prefers %s to %s and would move back (preempt: true): "+
@@ -123,12 +123,12 @@ func (e *ShardElection) waitForStandby(ctx context.Context) bool {
 // HandOver hands all virtual IPs over to other gateways and returns the names of those that have moved. It waits at most
 // limit for a successor, which may first have to receive all connections. Cancelling ctx only cuts short the wait for clients
 // (see LocalShard.DisconnectClients).
-func (m *LocalNode) HandOver(ctx context.Context, limit time.Duration) (moved []string) {
-	defer m.disconnectClients(ctx)()
+func (l *LocalNode) HandOver(ctx context.Context, limit time.Duration) (moved []string) {
+	defer l.disconnectClients(ctx)()
 	ctx, cancel := context.WithTimeout(context.Background(), limit)
 	defer cancel()
-	moving := m.electionsWhere(canHandOver)
-	m.notifyAll(func(machine *role.StateMachine) { machine.Resign(now()) })
+	moving := l.electionsWhere(canHandOver)
+	l.notifyAll(func(machine *role.StateMachine) { machine.Resign(now()) })
 	for _, e := range moving {
 		if e.waitForStandby(ctx) {
 			moved = append(moved, e.cfg.Name)
@@ -143,8 +143,8 @@ func canHandOver(machine *role.StateMachine) bool {
 }
 
 // disconnectClients calls LocalShard.DisconnectClients for all virtual IPs that can move, concurrently.
-func (m *LocalNode) disconnectClients(ctx context.Context) (end func()) {
-	moving := m.electionsWhere(canHandOver)
+func (l *LocalNode) disconnectClients(ctx context.Context) (end func()) {
+	moving := l.electionsWhere(canHandOver)
 	// The virtual IPs move together, so none disconnects its clients until all are ready. Otherwise the clients of one virtual
 	// IP would be locked out while a download finishes at another.
 	var quietShards, dismissing sync.WaitGroup

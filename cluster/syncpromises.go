@@ -21,18 +21,18 @@ const (
 	propagationDelay = 10 * time.Millisecond
 )
 
-func (m *LocalNode) syncPromiseLength() time.Duration {
-	return max(minSyncPromise, syncPromiseHeartbeats*m.timing().Heartbeat)
+func (l *LocalNode) syncPromiseLength() time.Duration {
+	return max(minSyncPromise, syncPromiseHeartbeats*l.timing().Heartbeat)
 }
 
 // renewalInterval returns the time between a standby's requests for a sync promise. The standby knows only this precisely when an outage
 // has begun, so each takeover is up to this much later than necessary.
-func (m *LocalNode) renewalInterval() time.Duration { return m.syncPromiseLength() / 16 }
+func (l *LocalNode) renewalInterval() time.Duration { return l.syncPromiseLength() / 16 }
 
 // endOfSyncPromise returns the time until which this gateway must keep a sync promise that it gives now. As with the lease, the margin for
 // clock drift is 10%.
-func (m *LocalNode) endOfSyncPromise() time.Time {
-	return time.Now().Add(m.syncPromiseLength() * 11 / 10)
+func (l *LocalNode) endOfSyncPromise() time.Time {
+	return time.Now().Add(l.syncPromiseLength() * 11 / 10)
 }
 
 // sentSyncPromise is the last sync promise that this gateway has given to another gateway.
@@ -44,10 +44,10 @@ type sentSyncPromise struct {
 
 // inheritSyncPromises assumes that the previous daemon gave a sync promise to every other node just before it exited. Only gossip can tell
 // which of these nodes are witnesses.
-func (m *LocalNode) inheritSyncPromises() {
-	for _, node := range m.cfg.Cluster.Voters {
-		if node != m.cfg.Node.Name {
-			m.syncPromises[node] = sentSyncPromise{until: m.endOfSyncPromise()}
+func (l *LocalNode) inheritSyncPromises() {
+	for _, node := range l.cfg.Cluster.Voters {
+		if node != l.cfg.Node.Name {
+			l.syncPromises[node] = sentSyncPromise{until: l.endOfSyncPromise()}
 		}
 	}
 }
@@ -77,27 +77,27 @@ func (p *dataplanePromise) extend(plane ConnTableSync, until time.Time) (effecti
 
 // giveSyncPromise handles a standby's request. sendUpdates answers it after the changes that it collects from now on, which include
 // every gate that has opened without this standby.
-func (m *LocalNode) giveSyncPromise(node string, request *link.SyncPromiseRequest) {
-	until := m.endOfSyncPromise()
-	effectiveAt := m.dataplanePromise.extend(m.replication, until)
-	m.mu.Lock()
-	m.syncPromises[node] = sentSyncPromise{until: until, request: request, effectiveAt: effectiveAt}
-	m.mu.Unlock()
+func (l *LocalNode) giveSyncPromise(node string, request *link.SyncPromiseRequest) {
+	until := l.endOfSyncPromise()
+	effectiveAt := l.dataplanePromise.extend(l.replication, until)
+	l.mu.Lock()
+	l.syncPromises[node] = sentSyncPromise{until: until, request: request, effectiveAt: effectiveAt}
+	l.mu.Unlock()
 	if wait := time.Until(effectiveAt); wait > 0 {
-		time.AfterFunc(wait, func() { signal(m.unsent) })
+		time.AfterFunc(wait, func() { signal(l.unsent) })
 	} else {
-		signal(m.unsent)
+		signal(l.unsent)
 	}
 }
 
 // takeSyncPromise returns the answer that is due to a node's request, or nil, and marks it as sent. The caller holds mu.
-func (m *LocalNode) takeSyncPromise(node string) *link.Update {
-	given := m.syncPromises[node]
+func (l *LocalNode) takeSyncPromise(node string) *link.Update {
+	given := l.syncPromises[node]
 	if given.request == nil || time.Now().Before(given.effectiveAt) {
 		return nil
 	}
-	m.syncPromises[node] = sentSyncPromise{until: given.until}
-	return &link.Update{Kind: &link.Update_SyncPromise{SyncPromise: &link.SyncPromise{AskedAt: given.request.AskedAt, Length: int64(m.syncPromiseLength())}}}
+	l.syncPromises[node] = sentSyncPromise{until: given.until}
+	return &link.Update{Kind: &link.Update_SyncPromise{SyncPromise: &link.SyncPromise{AskedAt: given.request.AskedAt, Length: int64(l.syncPromiseLength())}}}
 }
 
 // AwaitPromised returns when each gateway that holds a sync promise has applied all changes of connections that happened before the call,
@@ -105,15 +105,15 @@ func (m *LocalNode) takeSyncPromise(node string) *link.Update {
 //
 // Unlike AwaitStandbys, it also waits for a gateway that seems dead, because that gateway may be about to take over. It need not
 // wait for a sync promise that is given after the call, because such a sync promise follows the changes in the stream.
-func (m *LocalNode) AwaitPromised(ctx context.Context) {
-	holders := m.inSyncStandbys()
+func (l *LocalNode) AwaitPromised(ctx context.Context) {
+	holders := l.inSyncStandbys()
 	if len(holders) == 0 {
 		return
 	}
-	barrier := m.requestBarrier()
+	barrier := l.requestBarrier()
 	for _, h := range holders {
 		inForce, cancel := context.WithDeadline(ctx, h.until)
-		_ = m.mu.await(inForce, func() bool { return m.hasConfirmed(h.node, barrier) || m.isWitness(h.node) })
+		_ = l.mu.await(inForce, func() bool { return l.hasConfirmed(h.node, barrier) || l.isWitness(h.node) })
 		cancel()
 	}
 }
@@ -124,11 +124,11 @@ type inSyncStandby struct {
 	until time.Time
 }
 
-func (m *LocalNode) inSyncStandbys() (holders []inSyncStandby) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for node, given := range m.syncPromises {
-		if time.Now().Before(given.until) && !m.isWitness(node) {
+func (l *LocalNode) inSyncStandbys() (holders []inSyncStandby) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for node, given := range l.syncPromises {
+		if time.Now().Before(given.until) && !l.isWitness(node) {
 			holders = append(holders, inSyncStandby{node, given.until})
 		}
 	}

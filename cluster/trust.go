@@ -16,10 +16,10 @@ import (
 // LogDistrust is logged when a takeover has less than replica.TrustAll.
 const LogDistrust = "open connections may lose their backups in this takeover"
 
-func (m *LocalNode) newWatch() *insync.StandbySyncTracker {
+func (l *LocalNode) newWatch() *insync.StandbySyncTracker {
 	// The result of a check arrives one timeout after its SYN, and the next result one timeout later.
 	return insync.New(insync.Config{
-		Length: m.syncPromiseLength(), Renewal: m.renewalInterval(), MaxGap: m.syncPromiseLength() + 2*m.checkTimeout(),
+		Length: l.syncPromiseLength(), Renewal: l.renewalInterval(), MaxGap: l.syncPromiseLength() + 2*l.checkTimeout(),
 	})
 }
 
@@ -29,23 +29,23 @@ func (e *ShardElection) watch(f func(*insync.StandbySyncTracker)) {
 }
 
 // watchAll passes an event to the sync trackers of all shards.
-func (m *LocalNode) watchAll(event func(*insync.StandbySyncTracker)) {
-	for _, e := range m.elections {
+func (l *LocalNode) watchAll(event func(*insync.StandbySyncTracker)) {
+	for _, e := range l.elections {
 		e.watch(event)
 	}
 }
 
 // renewSyncPromises asks for sync promises until the node is closed. It is not part of checkLoop, where the check of one dead gateway would
 // delay the requests to the others.
-func (m *LocalNode) renewSyncPromises() { m.every(m.renewalInterval(), m.askForSyncPromises) }
+func (l *LocalNode) renewSyncPromises() { l.every(l.renewalInterval(), l.askForSyncPromises) }
 
 // askForSyncPromises sends a request to each gateway whose sync promise this gateway needs, unless the last request is unanswered. So a
 // standby that falls behind in the stream does not keep the active gateway waiting.
-func (m *LocalNode) askForSyncPromises() {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	for _, s := range m.senders {
-		if received := m.receivers[s.Node]; m.needsSyncPromise(s.Node) && received.askedAt.IsZero() {
+func (l *LocalNode) askForSyncPromises() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, s := range l.senders {
+		if received := l.receivers[s.Node]; l.needsSyncPromise(s.Node) && received.askedAt.IsZero() {
 			received.askedAt = now()
 			s.Send(&link.Update{Kind: &link.Update_SyncPromiseRequest{SyncPromiseRequest: &link.SyncPromiseRequest{AskedAt: received.askedAt.UnixNano()}}})
 		}
@@ -54,12 +54,12 @@ func (m *LocalNode) askForSyncPromises() {
 
 // needsSyncPromise reports whether this gateway has all connections of a node, and may have to take a shard over from it. The caller
 // holds mu.
-func (m *LocalNode) needsSyncPromise(node string) bool {
-	received := m.receivers[node]
-	if m.replication == nil || received == nil || !received.sentAll || received.lacksRoom {
+func (l *LocalNode) needsSyncPromise(node string) bool {
+	received := l.receivers[node]
+	if l.replication == nil || received == nil || !received.sentAll || received.lacksRoom {
 		return false
 	}
-	return slices.ContainsFunc(m.elections, func(e *ShardElection) bool {
+	return slices.ContainsFunc(l.elections, func(e *ShardElection) bool {
 		return query(e, func(machine *role.StateMachine) bool {
 			return !machine.IsServing() && (received.states[e.cfg.Name].Serving || e.syncPromise.IsRelinquishedBy(now(), node))
 		})
@@ -68,10 +68,10 @@ func (m *LocalNode) needsSyncPromise(node string) bool {
 
 // acceptSyncPromise handles the answer to a request. The sync promise covers the shards that the node serves according to its last states,
 // because the node replicates all connections of a shard before it answers again.
-func (m *LocalNode) acceptSyncPromise(node string, answer *link.SyncPromise) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	received := m.receivers[node]
+func (l *LocalNode) acceptSyncPromise(node string, answer *link.SyncPromise) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	received := l.receivers[node]
 	askedAt := received.askedAt
 	if askedAt.IsZero() || answer.AskedAt != askedAt.UnixNano() { // the request was repeated, or came from a previous daemon
 		return
@@ -80,8 +80,8 @@ func (m *LocalNode) acceptSyncPromise(node string, answer *link.SyncPromise) {
 	if received.lacksRoom {
 		return
 	}
-	for _, e := range m.elections {
-		isOnlyServer := received.states[e.cfg.Name].Serving && !m.isServedBesides(node, e.cfg.Name)
+	for _, e := range l.elections {
+		isOnlyServer := received.states[e.cfg.Name].Serving && !l.isServedBesides(node, e.cfg.Name)
 		e.watch(func(w *insync.StandbySyncTracker) {
 			if isOnlyServer && !e.machine.IsServing() {
 				w.Accept(node, askedAt, time.Duration(answer.Length))
@@ -94,12 +94,12 @@ func (m *LocalNode) acceptSyncPromise(node string, answer *link.SyncPromise) {
 
 // isServedBesides reports whether another live gateway reports that it serves a shard, as during a partition. The records of the two
 // gateways then overwrite each other. The caller holds mu.
-func (m *LocalNode) isServedBesides(node, shard string) bool {
-	for name, other := range m.peers {
+func (l *LocalNode) isServedBesides(node, shard string) bool {
+	for name, other := range l.peers {
 		if name == node || !other.silentSince.IsZero() {
 			continue
 		}
-		if received := m.receivers[name]; received != nil && received.states[shard].Serving || m.claims(other, shard) {
+		if received := l.receivers[name]; received != nil && received.states[shard].Serving || l.claims(other, shard) {
 			return true
 		}
 	}
@@ -109,16 +109,16 @@ func (m *LocalNode) isServedBesides(node, shard string) bool {
 // awaitSyncPromise waits, for at most a heartbeat, until this gateway has a fresh sync promise. A gateway can be named as a successor as
 // soon as it has all connections, which is before its first sync promise.
 func (e *ShardElection) awaitSyncPromise() {
-	ctx, cancel := context.WithTimeout(e.m.ctx, e.m.timing().Heartbeat)
+	ctx, cancel := context.WithTimeout(e.node.ctx, e.node.timing().Heartbeat)
 	defer cancel()
-	e.m.askForSyncPromises()
+	e.node.askForSyncPromises()
 	_ = e.mu.await(ctx, func() bool { return !e.syncPromise.IsOverdue(now()) }) // without a sync promise, the takeover distrusts the records
 }
 
 // lacksSyncPromiseOf reports whether this gateway is a standby that is waiting for a sync promise from the active gateway. It would then
 // distrust its records in a takeover, so its status must not say that it is in sync.
 func (e *ShardElection) lacksSyncPromiseOf(active string) bool {
-	m := e.m
+	m := e.node
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.peers[active] == nil || !m.needsSyncPromise(active) {
@@ -138,7 +138,7 @@ func (e *ShardElection) recordContact() {
 	if giver == "" {
 		return
 	}
-	lastSeenAt := e.m.gossip.LastSeenAt(giver)
+	lastSeenAt := e.node.gossip.LastSeenAt(giver)
 	e.watch(func(w *insync.StandbySyncTracker) {
 		if !lastSeenAt.IsZero() && w.Giver() == giver {
 			w.RecordContact(now().Add(-time.Since(lastSeenAt)))

@@ -3,14 +3,12 @@ package cluster
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"sttcp/cluster/lease"
@@ -28,7 +26,7 @@ func RemoveVotes(node configs.Node) error { return os.RemoveAll(votesPath(node))
 func CheckDisk(node configs.Node) error { return statefile.CheckWritable(votesPath(node)) }
 
 // DiskProblem returns why this node cannot write its votes, or nil.
-func (m *LocalNode) DiskProblem() error { return m.votes.disk.Problem() }
+func (l *LocalNode) DiskProblem() error { return l.votes.disk.Problem() }
 
 // readVotes returns the record on a node's disk and changes nothing.
 func readVotes(node configs.Node) (record lease.VoterState, err error) {
@@ -39,10 +37,7 @@ func readVotes(node configs.Node) (record lease.VoterState, err error) {
 	if err == nil {
 		return record, nil
 	}
-	remedy := "stop this node and remove the file; the active gateway will write the votes again"
-	if errors.Is(err, syscall.EISDIR) {
-		remedy = "a different version wrote them; stop all nodes, remove this directory on each, and start them on the same version"
-	}
+	const remedy = "stop this node and remove the file; the active gateway will write the votes again"
 	return record, fmt.Errorf("read the votes in %s: %w: %s", votesPath(node), err, remedy)
 }
 

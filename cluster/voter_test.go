@@ -105,7 +105,6 @@ func TestCheckState(t *testing.T) {
 	write := func(path string) error { return os.WriteFile(path, []byte("junk"), 0o600) }
 	for remedy, spoil := range map[string]func(configs.Node) error{
 		"the active gateway will write the votes again": func(n configs.Node) error { return write(votesPath(n)) },
-		"stop all nodes":  func(n configs.Node) error { return os.Mkdir(votesPath(n), 0o700) },
 		"remove the file": func(n configs.Node) error { return write(termPath(n, "front")) },
 	} {
 		cfg := newConfig(t)

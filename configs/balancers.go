@@ -18,8 +18,8 @@ var balancersByWord = map[string]any{
 }
 
 // Contains reports whether a peer is among the balancers.
-func (b TrustedProxies) Contains(peer netip.Addr) bool {
-	return slices.ContainsFunc(b, func(p netip.Prefix) bool { return p.Contains(peer.WithZone("")) })
+func (t TrustedProxies) Contains(peer netip.Addr) bool {
+	return slices.ContainsFunc(t, func(p netip.Prefix) bool { return p.Contains(peer.WithZone("")) })
 }
 
 // AcceptsProxy reports whether the service's connections begin with the PROXY header of an upstream load balancer.

@@ -29,20 +29,20 @@ func parseHost(s string) (any, error) {
 }
 
 // HostName returns the server's host name, or "" if the file gives an IP address.
-func (x Server) HostName() string {
-	if _, err := netip.ParseAddr(x.Host); err == nil {
+func (s Server) HostName() string {
+	if _, err := netip.ParseAddr(s.Host); err == nil {
 		return ""
 	}
-	return x.Host
+	return s.Host
 }
 
 // AddressKey returns the server's key in ResolvedAddresses, or "" if the file gives an IP address. The key is the host name, and for a replica
 // also the server's name, as in "web.example.org#r1".
-func (x Server) AddressKey() string {
-	if x.IsReplica {
-		return x.Host + "#" + x.Name
+func (s Server) AddressKey() string {
+	if s.IsReplica {
+		return s.Host + "#" + s.Name
 	}
-	return x.HostName()
+	return s.HostName()
 }
 
 // SplitAddressKey returns the host name in a result of AddressKey, and whether the key is a replica's.
@@ -53,11 +53,11 @@ func SplitAddressKey(key string) (hostName string, isReplica bool) {
 
 // ClusterName returns a name that identifies the same machine on all gateways. For a replica this is its address, because gateways that
 // started at different times can assign the same address to different replicas.
-func (x Server) ClusterName() string {
-	if x.IsReplica && x.Address.IsValid() {
-		return x.Address.String()
+func (s Server) ClusterName() string {
+	if s.IsReplica && s.Address.IsValid() {
+		return s.Address.String()
 	}
-	return x.Name
+	return s.Name
 }
 
 // fillAddresses sets the Address of the servers for which the file gives one, and marks the replicas.
@@ -167,6 +167,6 @@ func (s *Service) canReach(vip *VirtualIP, server netip.Addr) bool {
 }
 
 // IsOnHostOf reports whether two servers have the same address, or the same AddressKey. A name can move to another address at any time.
-func (x Server) IsOnHostOf(y Server) bool {
-	return x.AddressKey() == y.AddressKey() && (x.HostName() != "" || x.Address == y.Address)
+func (s Server) IsOnHostOf(y Server) bool {
+	return s.AddressKey() == y.AddressKey() && (s.HostName() != "" || s.Address == y.Address)
 }

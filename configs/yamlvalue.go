@@ -51,68 +51,68 @@ func (e *errorCollector) expand(root *yaml.Node, isUTF8 bool) *yamlValue {
 	return value
 }
 
-func (x *expander) value(n *yaml.Node) *yamlValue {
+func (e *expander) value(n *yaml.Node) *yamlValue {
 	v := &yamlValue{line: n.Line, kind: n.Kind, text: n.Value, isDoubleQuoted: n.Style&yaml.DoubleQuotedStyle != 0}
-	x.expandedSize += valueSize + len(n.Value)
+	e.expandedSize += valueSize + len(n.Value)
 	switch {
-	case x.expandedSize > maxExpandedSize:
-	case x.enclosing[n]:
-		x.on(n.Line, "an alias stands for a value that contains the alias; remove it")
+	case e.expandedSize > maxExpandedSize:
+	case e.enclosing[n]:
+		e.on(n.Line, "an alias stands for a value that contains the alias; remove it")
 	case n.Kind == yaml.AliasNode:
-		x.enclosing[n] = true
-		defer delete(x.enclosing, n)
-		return x.value(n.Alias)
+		e.enclosing[n] = true
+		defer delete(e.enclosing, n)
+		return e.value(n.Alias)
 	case n.Kind == yaml.MappingNode:
-		v.keys = x.keys(n)
+		v.keys = e.keys(n)
 	case n.Kind == yaml.SequenceNode:
 		for _, item := range n.Content {
-			v.items = append(v.items, x.value(item))
+			v.items = append(v.items, e.value(item))
 		}
 	case n.Tag == "!!null":
 		return &yamlValue{line: n.Line}
 	case n.Tag == "!!binary": // base64, for bytes that are not UTF-8
 		if n.Decode(&v.text) != nil {
-			x.on(n.Line, "a value with !!binary is not valid base64")
+			e.on(n.Line, "a value with !!binary is not valid base64")
 		}
-	case !x.isUTF8 && strings.ContainsRune(n.Value, utf8.RuneError):
-		x.on(n.Line, "the line has %s", describeOdd(string(utf8.RuneError)))
+	case !e.isUTF8 && strings.ContainsRune(n.Value, utf8.RuneError):
+		e.on(n.Line, "the line has %s", describeOdd(string(utf8.RuneError)))
 	}
 	return v
 }
 
 // keys returns the keys of a map. Its own keys take precedence over merged ones.
-func (x *expander) keys(n *yaml.Node) map[string]*yamlValue {
+func (e *expander) keys(n *yaml.Node) map[string]*yamlValue {
 	keys := map[string]*yamlValue{}
-	for i := 0; i < len(n.Content) && x.expandedSize <= maxExpandedSize; i += 2 {
-		key, value := x.value(n.Content[i]), x.value(n.Content[i+1])
+	for i := 0; i < len(n.Content) && e.expandedSize <= maxExpandedSize; i += 2 {
+		key, value := e.value(n.Content[i]), e.value(n.Content[i+1])
 		value.line = n.Content[i].Line // errors are reported on the key's line
 		switch first := keys[key.text]; {
 		case key.kind != yaml.ScalarNode:
-			x.on(value.line, "expected a word as the key; if the line is from a template, fill it in")
+			e.on(value.line, "expected a word as the key; if the line is from a template, fill it in")
 		case first != nil:
-			x.on(value.line, "mapping key %q already defined at line %d", excerpt(key.text), first.line)
+			e.on(value.line, "mapping key %q already defined at line %d", excerpt(key.text), first.line)
 		default:
 			keys[key.text] = value
 		}
 	}
 	if merged := keys["<<"]; merged != nil {
 		delete(keys, "<<")
-		x.merge(keys, merged)
+		e.merge(keys, merged)
 	}
 	return keys
 }
 
 // merge adds the keys of a map, or of a list of maps, unless they are already there.
-func (x *expander) merge(keys map[string]*yamlValue, merged *yamlValue) {
+func (e *expander) merge(keys map[string]*yamlValue, merged *yamlValue) {
 	sources := merged.items
 	if merged.kind != yaml.SequenceNode {
 		sources = []*yamlValue{merged}
 	}
 	for _, source := range sources {
 		if source.kind != yaml.MappingNode && source.kind != yaml.AliasNode { // an alias is left only after another error
-			x.on(merged.line, "<< needs a map or a list of maps, such as <<: *defaults")
+			e.on(merged.line, "<< needs a map or a list of maps, such as <<: *defaults")
 		}
-		x.expandedSize += valueSize * len(source.keys) // nested merges copy a key many times
+		e.expandedSize += valueSize * len(source.keys) // nested merges copy a key many times
 		for key, value := range source.keys {
 			if keys[key] == nil {
 				keys[key] = value

@@ -50,12 +50,12 @@ const (
 	Abandoned                   // the gateway has become standby, or newer decisions have replaced these
 )
 
-func (p *QuorumWrite) isPending() bool { return p != nil && p.Result == Pending }
+func (w *QuorumWrite) isPending() bool { return w != nil && w.Result == Pending }
 
 // end sets the result of a pending write.
-func (p *QuorumWrite) end(result QuorumWriteResult) {
-	if p.isPending() {
-		p.Result = result
+func (w *QuorumWrite) end(result QuorumWriteResult) {
+	if w.isPending() {
+		w.Result = result
 	}
 }
 

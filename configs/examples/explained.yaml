@@ -151,7 +151,7 @@ virtual_ips:  # (none)
     # Example: source_addresses: [10.9.0.104/30]
     source_addresses: [10.9.0.104/30]  # (none)
 
-    # Read GUARANTEES.md first. If true, all gateways have the virtual IP at the same time, and your routers spread
+    # Read CLUSTER.md first. If true, all gateways have the virtual IP at the same time, and your routers spread
     # the traffic over them (ECMP). The gateways divide the `source_addresses` among themselves. Each source address with its
     # connections is called a shard. Such a virtual IP cannot have an FTP service.
     # Example: spread: true, source_addresses: [10.6.1.0/30], prefer: [g1, g2], addresses: [{address: 10.6.0.100,
@@ -488,7 +488,7 @@ virtual_ips:  # (none)
         # Tells the gateway how to attach an open connection to a new server, for example by replaying the client's login. You can
         # then restart all servers in turn without closing connections. If the gateway knows your protocol, naming it in
         # `protocol` is enough.
-        # Default: set by `protocol`; none for `auto`, `ftp`, `tcp`, `telnet` and `request-reply`
+        # Default: set by `protocol`; none for `auto`, `ftp`, `postgres`, `tcp`, `telnet` and `request-reply`
         # Example: session: {replay: login, first: 1, framing: lines}
         session:
 
@@ -735,7 +735,7 @@ virtual_ips:  # (none)
 
         # Makes the gateway terminate SSH, and log in to the servers on the client's behalf. Use two legs if
         # each server has its own files; both servers then execute every command. Use one if the servers share their files, and for
-        # git and rsync. A connection ends if the gateway's machine fails. See TLS.md.
+        # git and rsync. A connection ends if the gateway's machine fails. See SSH.md.
         # Example: legs: 1, ssh: {host_keys: [/etc/sttcp/ssh_host_ed25519_key]}
         ssh:
 

@@ -7,7 +7,7 @@ cluster:
 virtual_ips:
   - name: front
     addresses: [{address: 10.6.0.100, interface: eth0}]  # every gateway has this address, which is in no local subnet
-    spread: true   # see GUARANTEES.md
+    spread: true   # see CLUSTER.md
     # A shard is a source address with the connections that use it. One gateway at a time serves each shard.
     source_addresses: [10.6.1.0/29, 10.6.1.8/30]  # 12 shards divide evenly among 2, 3 and 4 gateways
     prefer: [g1, g2, g3]                          # the gateways among which the shards are divided

@@ -19,7 +19,7 @@ func newHTTPPacketTest(t *testing.T) *packetTest {
 
 func newDetachedPacketTest(t *testing.T) *packetTest {
 	d := newHTTPPacketTest(t)
-	d.order(conn.Command{Kind: conn.CommandDetach, Ends: d.ends()})
+	d.order(conn.Detach(d.ends()))
 	if s := d.sent(leg0); !isDetached(&d.conn) || s == nil || s.flags&flagRST == 0 {
 		t.Fatalf("the connection is not detached, or its server gets %+v instead of a RST", s)
 	}
@@ -28,10 +28,10 @@ func newDetachedPacketTest(t *testing.T) *packetTest {
 
 func TestNewRequestEndsIdleMark(t *testing.T) {
 	d := newHTTPPacketTest(t)
-	d.order(conn.Command{Kind: conn.CommandMarkIdle, Ends: d.ends()})
+	d.order(conn.MarkIdle(d.ends()))
 	d.requestAt(d.asked+10, 0) // a bare ACK overtakes the request
 	d.request(10)
-	d.order(conn.Command{Kind: conn.CommandDetach, Ends: d.ends()})
+	d.order(conn.Detach(d.ends()))
 	if d.answer(leg0, packetTestResponse, packetTestResponse, flagFIN); isDetached(&d.conn) {
 		t.Error("the connection is detached with a request in flight")
 	}
@@ -95,7 +95,7 @@ func TestIdleCloseWhileDaemonIsLate(t *testing.T) {
 		d := newHTTPPacketTest(t)
 		d.conn.taps.skip_to[session.Responses] = packetTestFirst + packetTestResponse
 		if isMarked {
-			d.order(conn.Command{Kind: conn.CommandMarkIdle, Ends: d.ends()})
+			d.order(conn.MarkIdle(d.ends()))
 		}
 		d.step.policy.daemon_is_late = 1
 		if d.answer(leg0, packetTestResponse, packetTestResponse, flagFIN); isDetached(&d.conn) != isMarked || d.clientGets(flagFIN) == isMarked {

@@ -241,7 +241,7 @@ func newParkedPacketTest(t *testing.T) *packetTest {
 // The only server dies while the command that ends a freeze's parking is under way.
 func TestOutdatedReleaseKeepsParking(t *testing.T) {
 	d := newParkedPacketTest(t)
-	d.order(conn.Command{Kind: conn.CommandRelease, Resumes: true})
+	d.order(conn.Release(true))
 	d.wantPhase(conn.PhaseParked)
 }
 

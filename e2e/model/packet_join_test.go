@@ -20,7 +20,7 @@ const (
 func newSolePacketTest(t *testing.T) *packetTest {
 	d := newPacketTest(t, false)
 	d.step.policy.has_session = 1
-	d.order(conn.Command{Kind: conn.CommandLeave, Leg: leg1})
+	d.order(conn.ForLeg(conn.CommandLeave, leg1))
 	d.answer(leg0, 0, packetTestResponse, 0)
 	d.acknowledge(packetTestResponse, openWindow)
 	return d
@@ -105,7 +105,7 @@ func TestSwitchOnConditions(t *testing.T) {
 		"the server is out":                   func(d *packetTest, _ *conn.Command) { d.step.policy.out = 1 << leg1 },
 		"a stateful service is not frozen":    func(d *packetTest, _ *conn.Command) { d.step.policy.stateful = 1 },
 		"the primary has closed":              func(d *packetTest, _ *conn.Command) { d.answer(leg0, packetTestResponse, packetTestResponse, flagFIN) },
-		"the join was cancelled":              func(d *packetTest, _ *conn.Command) { d.order(conn.Command{Kind: conn.CommandCancelJoin, Attempt: 1}) },
+		"the join was cancelled":              func(d *packetTest, _ *conn.Command) { d.order(conn.CancelJoin(1)) },
 	} {
 		d := newSolePacketTest(t)
 		command := d.replay()
@@ -180,7 +180,7 @@ func TestJoinAndHoldEndWithDaemon(t *testing.T) {
 
 func TestParkedClientGetsNothingUntilRelease(t *testing.T) {
 	d := newSolePacketTest(t)
-	d.order(conn.Command{Kind: conn.CommandPark, Ends: d.ends()})
+	d.order(conn.Park(d.ends()))
 	sayGoodbye := func() { d.answer(leg0, packetTestResponse, packetTestResponse+7, flagFIN) }
 	if sayGoodbye(); d.sent(clientEnd) != nil {
 		t.Fatalf("the parked client gets %+v", d.sent(clientEnd))
@@ -188,7 +188,7 @@ func TestParkedClientGetsNothingUntilRelease(t *testing.T) {
 	if d.inject(originReturned, segment{seq: packetTestFirst + d.asked, length: 10}); d.forwards(leg0) {
 		t.Error("the server of a parked connection gets a request")
 	}
-	if d.order(conn.Command{Kind: conn.CommandRelease}); d.clientGets(flagFIN) {
+	if d.order(conn.Release(false)); d.clientGets(flagFIN) {
 		t.Error("the client gets the FIN before the goodbye")
 	}
 	if sayGoodbye(); !d.clientGets(flagFIN) || d.sent(clientEnd).length != 7 {
@@ -207,7 +207,7 @@ func TestServerEndParks(t *testing.T) {
 			if d.answer(leg0, packetTestResponse, packetTestResponse, flags); d.clientGets(flags) || !isSuspended(&d.conn) {
 				t.Errorf("flags %d, a request is under way: %v; the client gets %+v", flags, isAsked, d.sent(clientEnd))
 			}
-			if d.order(conn.Command{Kind: conn.CommandRelease}); !d.clientGets(flags) {
+			if d.order(conn.Release(false)); !d.clientGets(flags) {
 				t.Errorf("flags %d: the released client gets %+v", flags, d.sent(clientEnd))
 			}
 		}
@@ -247,7 +247,7 @@ func TestNoUncountedRequestAfterTakeover(t *testing.T) {
 	d.answer(leg0, packetTestResponse, packetTestResponse, 0)
 	d.step.policy.settling = 1
 	d.requestAt(d.asked+10, 0) // the former gateway may have forwarded the bytes before
-	if d.order(conn.Command{Kind: conn.CommandPark, Ends: d.ends()}); isSuspended(&d.conn) {
+	if d.order(conn.Park(d.ends())); isSuspended(&d.conn) {
 		t.Error("the connection is parked, although a request may be under way")
 	}
 }

@@ -96,7 +96,7 @@ func (w *dataplaneWriter) confirmClose(s *service, id conn.ID, server int) error
 	if !exists || leg < 0 {
 		return nil
 	}
-	return w.plane.SendCommand(id, conn.Command{Kind: conn.CommandPortOpen, Leg: leg})
+	return w.plane.SendCommand(id, conn.ForLeg(conn.CommandPortOpen, leg))
 }
 
 // doubt carries out the effect servers.SuspectRestart. A standby skips it, because a takeover probes all legs anyway.

@@ -23,37 +23,37 @@ type standbyWatchBreak struct {
 
 // keep remembers that the watch of a passive gateway has broken. The active gateway may have died before it could see the
 // same restart.
-func (d *standbyWatchBreaks) keep(machine *servers.Group, event servers.Event) {
+func (wb *standbyWatchBreaks) keep(machine *servers.Group, event servers.Event) {
 	broken, isDisconnect := event.(servers.RestartWatchBroken)
 	if !isDisconnect {
 		return
 	}
-	d.dropDecided(machine)
+	wb.dropDecided(machine)
 	isSame := func(b standbyWatchBreak) bool { return b.Service == broken.Service && b.Server == broken.Server }
-	if i := slices.IndexFunc(d.watchBreaks, isSame); i >= 0 {
-		d.watchBreaks[i].lastAt = time.Now()
+	if i := slices.IndexFunc(wb.watchBreaks, isSame); i >= 0 {
+		wb.watchBreaks[i].lastAt = time.Now()
 	} else if !machine.MayLackData(broken.Service, broken.Server) {
-		d.watchBreaks = append(d.watchBreaks, standbyWatchBreak{broken, time.Now()})
+		wb.watchBreaks = append(wb.watchBreaks, standbyWatchBreak{broken, time.Now()})
 	}
 }
 
 // dropDecided forgets the breaks that the active gateway has already dealt with.
-func (d *standbyWatchBreaks) dropDecided(machine *servers.Group) {
-	d.watchBreaks = slices.DeleteFunc(d.watchBreaks, func(b standbyWatchBreak) bool {
-		return machine.MayLackData(b.Service, b.Server) || d.heard.wasServedAfter(b.lastAt)
+func (wb *standbyWatchBreaks) dropDecided(machine *servers.Group) {
+	wb.watchBreaks = slices.DeleteFunc(wb.watchBreaks, func(b standbyWatchBreak) bool {
+		return machine.MayLackData(b.Service, b.Server) || wb.heard.wasServedAfter(b.lastAt)
 	})
 }
 
 // report passes the breaks that this gateway saw to a state machine that has just won the lease.
-func (d *standbyWatchBreaks) report(machine *servers.Group) {
-	d.dropDecided(machine)
-	for _, broken := range d.watchBreaks {
-		d.events.step(broken.RestartWatchBroken)
+func (wb *standbyWatchBreaks) report(machine *servers.Group) {
+	wb.dropDecided(machine)
+	for _, broken := range wb.watchBreaks {
+		wb.events.step(broken.RestartWatchBroken)
 	}
-	d.watchBreaks = nil
-	for _, s := range d.services {
+	wb.watchBreaks = nil
+	for _, s := range wb.services {
 		for i := range s.Servers {
-			d.events.step(servers.RestartWatchChanged{Service: s.Index, Server: i, IsOpen: s.health.Watch(i).IsOpen()})
+			wb.events.step(servers.RestartWatchChanged{Service: s.Index, Server: i, IsOpen: s.health.Watch(i).IsOpen()})
 		}
 	}
 }

@@ -59,7 +59,7 @@ func (d *handoverDrain) awaitQuiet(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	d.log.Info("the handover is waiting for requests in flight", "virtual_ip", d.shard.cfg.Name, "connections", len(d.inFlight))
+	d.log.Info("the switchover is waiting for requests in flight", "virtual_ip", d.shard.cfg.Name, "connections", len(d.inFlight))
 	_ = wait.Poll(ctx, func() bool { // the handover proceeds even if there is no quiet moment
 		d.refresh()
 		// The exchanges from before the handover have an unknown age, so they are treated as slow.
@@ -76,7 +76,7 @@ func (d *handoverDrain) awaitEnds(ctx context.Context) {
 		return d.countOlderThan(exchangeTime) == d.open
 	})
 	if d.open > 0 {
-		d.log.Warn("some of the worker's connections are still busy and will end with the handover",
+		d.log.Warn("some of the worker's connections are still busy and will end with the switchover",
 			"virtual_ip", d.shard.cfg.Name, "connections", d.open)
 	}
 }

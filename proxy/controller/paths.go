@@ -36,26 +36,26 @@ type pathProber struct {
 }
 
 // run probes the paths of a shard with a shared address while this gateway serves it, until ctx ends.
-func (w *pathProber) run(ctx context.Context) {
+func (pp *pathProber) run(ctx context.Context) {
 	var silent []shardServerPath
-	for w.role.cfg.Of.Spread && wait.Sleep(ctx, probePathsEvery) {
+	for pp.role.cfg.Of.Spread && wait.Sleep(ctx, probePathsEvery) {
 		wereSilent := silent
-		silent = w.silentPaths(ctx)
+		silent = pp.silentPaths(ctx)
 		blocked := slices.DeleteFunc(wereSilent, func(p shardServerPath) bool { return !slices.Contains(silent, p) })
 		for _, p := range blocked {
-			if !slices.Contains(w.blockedPaths(), p) {
-				w.log.Error("a server does not reply to a shard", "virtual_ip", w.role.cfg.Name, "server", p.service.FullName(p.server))
+			if !slices.Contains(pp.blockedPaths(), p) {
+				pp.log.Error("a server does not reply to a shard", "virtual_ip", pp.role.cfg.Name, "server", p.service.FullName(p.server))
 			}
 		}
-		w.blocked.Store(&blocked)
+		pp.blocked.Store(&blocked)
 	}
 }
 
 // legPaths returns a path for each route that the shard's legs need, if the daemon can use the route's source address.
-func (w *pathProber) legPaths() (all []shardServerPath) {
-	for _, s := range w.services {
+func (pp *pathProber) legPaths() (all []shardServerPath) {
+	for _, s := range pp.services {
 		for i, server := range s.Latest().Servers {
-			for _, source := range w.config.routedSources(s.Service, w.role.cfg, server.Address) {
+			for _, source := range pp.config.routedSources(s.Service, pp.role.cfg, server.Address) {
 				all = append(all, shardServerPath{s, i, source})
 			}
 		}
@@ -64,9 +64,9 @@ func (w *pathProber) legPaths() (all []shardServerPath) {
 }
 
 // silentPaths runs one round of probes. It skips the servers that are down.
-func (w *pathProber) silentPaths(ctx context.Context) (silent []shardServerPath) {
-	for _, p := range w.legPaths() {
-		mustReply := w.role.isReached() && !p.service.health.IsDown(p.server)
+func (pp *pathProber) silentPaths(ctx context.Context) (silent []shardServerPath) {
+	for _, p := range pp.legPaths() {
+		mustReply := pp.role.isReached() && !p.service.health.IsDown(p.server)
 		if mustReply && p.service.health.CheckArrival(ctx, p.server, p.from) != health.Arrived {
 			silent = append(silent, p)
 		}
@@ -75,8 +75,8 @@ func (w *pathProber) silentPaths(ctx context.Context) (silent []shardServerPath)
 }
 
 // blockedPaths returns the last result of run, unless the shard has left this gateway.
-func (w *pathProber) blockedPaths() []shardServerPath {
-	if blocked := w.blocked.Load(); blocked != nil && w.role.isReached() {
+func (pp *pathProber) blockedPaths() []shardServerPath {
+	if blocked := pp.blocked.Load(); blocked != nil && pp.role.isReached() {
 		return *blocked
 	}
 	return nil

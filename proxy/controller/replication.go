@@ -19,44 +19,44 @@ type ConnTableSync struct {
 }
 
 // SetStandbys connects the ConnTableSync to a cluster. Call it before Controller.Start.
-func (r *ConnTableSync) SetStandbys(standbys Standbys) { r.barrier.standbys = standbys }
+func (s *ConnTableSync) SetStandbys(standbys Standbys) { s.barrier.standbys = standbys }
 
 // Changes yields the connections whose replicated state has changed since the last call, in batches for Apply on other
 // gateways, and then changed sessions.
-func (r *ConnTableSync) Changes(yield func(batch []byte) bool) {
-	r.table.Changes(yield)
-	r.checkpoints.Changes(time.Now(), yield)
+func (s *ConnTableSync) Changes(yield func(batch []byte) bool) {
+	s.table.Changes(yield)
+	s.checkpoints.Changes(time.Now(), yield)
 }
 
 // NextChange returns a channel that is closed at the next change, or nil if the caller of Changes must poll.
-func (r *ConnTableSync) NextChange() <-chan struct{} { return r.plane.NextChange() }
+func (s *ConnTableSync) NextChange() <-chan struct{} { return s.plane.NextChange() }
 
 // Snapshot yields all connections that this gateway serves, in batches for Apply. A stream begins with a snapshot.
-func (r *ConnTableSync) Snapshot(yield func(batch []byte) bool) { r.table.Snapshot(yield) }
+func (s *ConnTableSync) Snapshot(yield func(batch []byte) bool) { s.table.Snapshot(yield) }
 
 // Sessions yields the sessions of these connections, for Apply after the Snapshot.
-func (r *ConnTableSync) Sessions(yield func(batch []byte) bool) { r.checkpoints.Snapshot(yield) }
+func (s *ConnTableSync) Sessions(yield func(batch []byte) bool) { s.checkpoints.Snapshot(yield) }
 
 // Apply stores another gateway's connections in the data plane's table and keeps their sessions. It returns the error from
 // datapath.ConnTableSync.Apply.
-func (r *ConnTableSync) Apply(batch *replica.Batch) error {
-	err := r.table.Apply(batch)
-	r.checkpoints.Apply(batch)
+func (s *ConnTableSync) Apply(batch *replica.Batch) error {
+	err := s.table.Apply(batch)
+	s.checkpoints.Apply(batch)
 	return err
 }
 
 // SyncPromise is datapath.ConnTableSync.SyncPromise.
-func (r *ConnTableSync) SyncPromise(until time.Time) { r.table.SyncPromise(until) }
+func (s *ConnTableSync) SyncPromise(until time.Time) { s.table.SyncPromise(until) }
 
 // applyHandover stores the exact state of connections and keeps their sessions. It returns the first error, but continues after it,
 // because the other batches are still useful.
-func (r *ConnTableSync) applyHandover(handover [][]byte) (first error) {
+func (s *ConnTableSync) applyHandover(handover [][]byte) (first error) {
 	var stream replica.Reader
 	for _, encoded := range handover {
 		batch, err := stream.Decode(encoded)
 		if err == nil {
-			err = r.table.ApplyHandover(batch)
-			r.checkpoints.Apply(batch)
+			err = s.table.ApplyHandover(batch)
+			s.checkpoints.Apply(batch)
 		}
 		first = cmp.Or(first, err)
 	}

@@ -57,7 +57,7 @@ func (l shardList) routeFindings() []status.Finding {
 // conflictFindings returns a finding for each service for which this gateway is missing connections.
 func conflictFindings(services serviceList, conflicts map[uint16]int) (all []status.Finding) {
 	const text = "a takeover would reset %d connections of service %s, because connections from before a change of the shards have " +
-		"used their slots: wait until they have ended before you stop a gateway"
+		"used their table entries: wait until they have ended before you stop a gateway"
 	for _, s := range services {
 		if n := conflicts[s.ID]; n > 0 {
 			all = append(all, status.Finding{Kind: status.SlotConflict, Service: s.Name, Text: fmt.Sprintf(text, n, s.Name)})

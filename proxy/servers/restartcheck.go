@@ -24,8 +24,8 @@ const (
 	trusted                                // the program has nothing to prove
 )
 
-func (t noRestartConfidence) owesRestartCheck() bool      { return t == suspected || t == suspended }
-func (t noRestartConfidence) hasFailedRestartCheck() bool { return t == unproven || t == discredited }
+func (c noRestartConfidence) owesRestartCheck() bool      { return c == suspected || c == suspended }
+func (c noRestartConfidence) hasFailedRestartCheck() bool { return c == unproven || c == discredited }
 
 // restartChecks tracks how far each stateful program is trusted, and requests the probes that can restore that trust.
 type restartChecks struct {

@@ -12,18 +12,18 @@ type currentEvent struct {
 	effects []Effect
 }
 
-func (s *currentEvent) emit(e Effect) { s.effects = append(s.effects, e) }
+func (c *currentEvent) emit(e Effect) { c.effects = append(c.effects, e) }
 
 // emitOnce emits an effect unless an equal effect is waiting to be taken.
-func (s *currentEvent) emitOnce(e Effect) {
-	if !slices.Contains(s.effects, e) {
-		s.emit(e)
+func (c *currentEvent) emitOnce(e Effect) {
+	if !slices.Contains(c.effects, e) {
+		c.emit(e)
 	}
 }
 
 // take removes and returns the effects emitted so far.
-func (s *currentEvent) take() []Effect {
-	effects := s.effects
-	s.effects = nil
+func (c *currentEvent) take() []Effect {
+	effects := c.effects
+	c.effects = nil
 	return effects
 }

@@ -34,16 +34,16 @@ func start(t *testing.T, path string) daemon {
 	return p
 }
 
-func (p daemon) mustStop(t *testing.T) {
+func (d daemon) mustStop(t *testing.T) {
 	t.Helper()
-	if err := p.stop(); err != nil {
+	if err := d.stop(); err != nil {
 		t.Fatal(err)
 	}
 }
 
-func (p daemon) expect(t *testing.T, since Cursor, want string) {
+func (d daemon) expect(t *testing.T, since Cursor, want string) {
 	t.Helper()
-	if page := p.Since(since); fmt.Sprint(messages(page)) != want || page.Missed != 0 {
+	if page := d.Since(since); fmt.Sprint(messages(page)) != want || page.Missed != 0 {
 		t.Errorf("since %+v: got %v and %d missed, want %s", since, messages(page), page.Missed, want)
 	}
 }

@@ -1,4 +1,4 @@
-# Two SSH servers with the same accounts, programs and host key. Both execute every command: docs/TLS.md.
+# Two SSH servers with the same accounts, programs and host key. Both execute every command: docs/SSH.md.
 # `sttcp sshd-config login` prints the lines for their sshd_config.
 node: {name: g1}
 virtual_ips:

@@ -35,7 +35,6 @@ func TestUnreadableStateRefusesReload(t *testing.T) {
 		{"run/numbers", plainFile("noise"), "run/numbers: damaged"},
 		{"run/numbers", storeFile(`{"services":{}}`), "run/numbers: json"},
 		{"run/record", plainFile("noise"), "run/record: invalid"},
-		{"run/record", plainFile(`{}`), "does not record its formats"},
 		{"run/record", plainFile(`{"Formats":{"sessions":999}}`), "sessions have format 999"},
 		{"run/record", plainFile(`{"Formats":{"worker messages":999}}`), "worker messages have format 999"},
 		{"run/" + notify.FilePrefix + "front4", plainFile("noise"), "front4: damaged"},

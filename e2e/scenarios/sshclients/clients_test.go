@@ -66,7 +66,7 @@ func library(program ...string) client {
 	}
 }
 
-// clients has the table of docs/TLS.md.
+// clients has the table of docs/SSH.md.
 var clients = map[string]client{
 	"PuTTY": func(w *sshWorld, host, key string) []string {
 		login := []string{"-pw", rig.SSHPassword}

@@ -79,7 +79,7 @@ func merge(list ...*world.Pipeline) world.RedisModel {
 	return all
 }
 
-// TestReady brings a stale server back as docs/OPERATIONS.md describes: freeze, copy, ready. Connections must stay
+// TestReady brings a stale server back as docs/DATA.md describes: freeze, copy, ready. Connections must stay
 // open, and no write may reach a server before the copy is complete.
 func TestReady(t *testing.T) {
 	t.Parallel()

@@ -218,7 +218,7 @@ func (f *httpsFixture) beginHandover(handOver func(*httpsFixture) error) (await 
 		if f.repeated.Load() > 0 {
 			return nil
 		}
-		return f.Logged("the handover is waiting for requests in flight")
+		return f.Logged("the switchover is waiting for requests in flight")
 	})
 	return func() { f.Must(<-result) }
 }

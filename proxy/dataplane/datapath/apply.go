@@ -15,28 +15,28 @@ import (
 // Apply writes a batch of another gateway's connections to the table. It does not overwrite a connection whose packets this
 // gateway has handled since a takeover. If it returns replica.ErrNoRoom, it has written the connections that fit. After any
 // other error it has written nothing.
-func (r *ConnTableSync) Apply(batch *replica.Batch) error {
+func (ts *ConnTableSync) Apply(batch *replica.Batch) error {
 	now := monotonic()
-	err := r.replicated.decode(batch, now, checkReplicated)
+	err := ts.replicated.decode(batch, now, checkReplicated)
 	if err != nil {
 		return fmt.Errorf("apply connections from another gateway: %w", err)
 	}
 	if batch.Inventory != nil {
-		r.applyInventory(batch.Inventory)
+		ts.applyInventory(batch.Inventory)
 	}
-	r.outdatedShards.mu.RLock()
-	defer r.outdatedShards.mu.RUnlock()
+	ts.outdatedShards.mu.RLock()
+	defer ts.outdatedShards.mu.RUnlock()
 	var noRoom error
-	err = r.replicated.decode(batch, now, func(slot uint32, e *tableEntry) error {
+	err = ts.replicated.decode(batch, now, func(slot uint32, e *tableEntry) error {
 		e.SeenAt = now
 		e.TakeoverEpoch = otherEpoch
 		wasTerminated := e.HasTermination()
-		fits := int(slot) < len(r.table.entries)
-		if fits && r.localize(e) { // otherwise the gateways' configurations differ
+		fits := int(slot) < len(ts.table.entries)
+		if fits && ts.localize(e) { // otherwise the gateways' configurations differ
 			bypassesWorker := !wasTerminated && e.hasRealClientHere() // see adoptFTP
-			r.remoteClients.record(slot, e, bypassesWorker || slices.Contains(batch.CallerSlots, slot))
-			r.outdatedShards.weaken(e) // the record may have been in flight since before a takeover
-			noRoom = cmp.Or(noRoom, r.write(slot, e, batch))
+			ts.remoteClients.record(slot, e, bypassesWorker || slices.Contains(batch.CallerSlots, slot))
+			ts.outdatedShards.weaken(e) // the record may have been in flight since before a takeover
+			noRoom = cmp.Or(noRoom, ts.write(slot, e, batch))
 		}
 		if !fits && e.IsLive() {
 			noRoom = replica.ErrNoRoom
@@ -54,38 +54,38 @@ func checkReplicated(_ uint32, e *tableEntry) error {
 	return nil
 }
 
-func (r *ConnTableSync) applyInventory(inventory *replica.Inventory) {
+func (ts *ConnTableSync) applyInventory(inventory *replica.Inventory) {
 	slots := inventory.Slots
 	serviceShards := map[conn.ServiceShard]bool{}
-	r.services.mu.Lock()
+	ts.services.mu.Lock()
 	for _, at := range inventory.Services {
-		if serviceShard, ok := r.services.serviceShardAt(at.AddrPort()); ok && !r.table.serves(serviceShard) {
+		if serviceShard, ok := ts.services.serviceShardAt(at.AddrPort()); ok && !ts.table.serves(serviceShard) {
 			serviceShards[serviceShard] = true
-			r.conflicts.dropServiceShard(serviceShard) // the snapshot restores those that still exist
-			r.remoteClients.take(serviceShard)
+			ts.conflicts.dropServiceShard(serviceShard) // the snapshot restores those that still exist
+			ts.remoteClients.take(serviceShard)
 		}
 	}
-	r.services.mu.Unlock()
-	for slot := range r.index.liveSlots().all() {
-		if e := &r.table.entries[slot]; !slotSet(slots).has(slot) && serviceShards[e.Part()] {
+	ts.services.mu.Unlock()
+	for slot := range ts.index.liveSlots().all() {
+		if e := &ts.table.entries[slot]; !slotSet(slots).has(slot) && serviceShards[e.Part()] {
 			e.lock()
-			r.ports.free(slot, e)
+			ts.ports.free(slot, e)
 			e.Conn.SetPhase(conn.PhaseClosed)
-			r.store.recordEnded(e)
+			ts.store.recordEnded(e)
 			clear(e.Held[:]) // otherwise the pages would be credited to the slot's next connection
 			e.unlock()
-			r.table.recordWritten(slot)
+			ts.table.recordWritten(slot)
 		}
 	}
 }
 
 // localize sets the fields of a connection that depend on this gateway's configuration. It returns false if
 // the service is not configured.
-func (r *ConnTableSync) localize(e *tableEntry) bool {
+func (ts *ConnTableSync) localize(e *tableEntry) bool {
 	_, to := e.RealClientAddrs()
-	r.services.mu.Lock()
-	defer r.services.mu.Unlock()
-	s, ok := r.services.at(to)
+	ts.services.mu.Lock()
+	defer ts.services.mu.Unlock()
+	s, ok := ts.services.at(to)
 	if !ok {
 		return false
 	}
@@ -94,7 +94,7 @@ func (r *ConnTableSync) localize(e *tableEntry) bool {
 	if s.IsFTP {
 		s.adoptFTP(e)
 	}
-	if e.Shard, ok = r.services.shardOf(&s, e); !ok {
+	if e.Shard, ok = ts.services.shardOf(&s, e); !ok {
 		if e.Shard, ok = s.unknownShard(); !ok {
 			return false
 		}
@@ -137,12 +137,12 @@ func (s *Service) identifyServer(e *tableEntry, l int) {
 
 // IdentifyServers retries the lookup of servers whose addresses were unknown here when their connections were replicated.
 // Call it when a server's host name resolves to a new address, because the other gateway may have seen the change first.
-func (r *ConnTableSync) IdentifyServers() {
-	r.services.mu.Lock()
-	services := r.services.byID // SetServices replaces the map
-	r.services.mu.Unlock()
-	for slot := range r.index.liveSlots().all() {
-		e := &r.table.entries[slot]
+func (ts *ConnTableSync) IdentifyServers() {
+	ts.services.mu.Lock()
+	services := ts.services.byID // SetServices replaces the map
+	ts.services.mu.Unlock()
+	for slot := range ts.index.liveSlots().all() {
+		e := &ts.table.entries[slot]
 		if !slices.Contains(e.Server[:], maxServerID) {
 			continue
 		}
@@ -154,28 +154,28 @@ func (r *ConnTableSync) IdentifyServers() {
 			}
 		}
 		e.unlock()
-		r.table.recordWritten(slot)
+		ts.table.recordWritten(slot)
 	}
 }
 
 // write stores a connection from another gateway's batch in the table, unless this gateway has forwarded packets of the
 // connection in that slot.
-func (r *ConnTableSync) write(slot uint32, next *tableEntry, batch *replica.Batch) error {
-	if err := r.ports.addPortRangesOf(next); err != nil {
+func (ts *ConnTableSync) write(slot uint32, next *tableEntry, batch *replica.Batch) error {
+	if err := ts.ports.addPortRangesOf(next); err != nil {
 		return fmt.Errorf("%w: %w", replica.ErrNoRoom, err)
 	}
-	if next.IsLive() && r.hasLostPort(slot, next) {
+	if next.IsLive() && ts.hasLostPort(slot, next) {
 		return nil // its servers' packets could not reach it
 	}
-	e := &r.table.entries[slot]
+	e := &ts.table.entries[slot]
 	e.lock()
 	if next.HasTermination() {
 		next.orphan(slot)
 	}
 	old := *e
 	same := old.Generation > 0 && old.RealClientTuple() == next.RealClientTuple() && old.Conn.Client.Iss == next.Conn.Client.Iss
-	isOwn := r.table.isForwardedHere(&old) && (same || old.IsLive())
-	r.conflicts.record(slot, next.Part(), isOwn && !same && next.IsLive())
+	isOwn := ts.table.isForwardedHere(&old) && (same || old.IsLive())
+	ts.conflicts.record(slot, next.Part(), isOwn && !same && next.IsLive())
 	if isOwn || isLateEnd(next, &old) {
 		e.unlock()
 		return nil
@@ -185,36 +185,36 @@ func (r *ConnTableSync) write(slot uint32, next *tableEntry, batch *replica.Batc
 	if !same {
 		next.Generation++
 	}
-	r.ports.free(slot, &old)
+	ts.ports.free(slot, &old)
 	*e = *next
-	r.ports.claim(slot, next)
+	ts.ports.claim(slot, next)
 	e.unlock()
-	r.followWrite(slot, &old, next)
-	r.held.replace(slot, batch)
+	ts.followWrite(slot, &old, next)
+	ts.held.replace(slot, batch)
 	return nil
 }
 
 // followWrite updates the bitmaps, counters, allocators and flow table after a replicated record has replaced a slot's entry.
-func (r *ConnTableSync) followWrite(slot uint32, old, next *tableEntry) {
+func (ts *ConnTableSync) followWrite(slot uint32, old, next *tableEntry) {
 	same := old.Generation == next.Generation
-	r.table.recordWritten(slot)
-	r.store.recordEnded(old)
-	share, needsLoads := r.services.accountingOf(next.Part())
+	ts.table.recordWritten(slot)
+	ts.store.recordEnded(old)
+	share, needsLoads := ts.services.accountingOf(next.Part())
 	if needsLoads {
-		_ = recount(r.index.recounter, int(slot/wordSlots), bitOf(slot)) // the next refresh of the index tries again
+		_ = recount(ts.index.recounter, int(slot/wordSlots), bitOf(slot)) // the next refresh of the index tries again
 	}
 	if !same {
-		r.table.avoidSlotsAfter(slot, share)
+		ts.table.avoidSlotsAfter(slot, share)
 	}
-	if !same && !r.table.serves(next.Part()) {
-		r.ports.avoidAfter(next)
+	if !same && !ts.table.serves(next.Part()) {
+		ts.ports.avoidAfter(next)
 	}
 	hasJoined := old.End[0].To != next.End[0].To || old.End[1].To != next.End[1].To
 	isOrphaned := old.End[conn.Client].To != next.End[conn.Client].To
 	if !same || hasJoined || isOrphaned {
-		r.table.flows.remove(slot, old)
+		ts.table.flows.remove(slot, old)
 		if next.IsLive() {
-			r.table.flows.add(slot, next)
+			ts.table.flows.add(slot, next)
 		}
 	}
 }
@@ -229,9 +229,9 @@ func isLateEnd(record, inSlot *tableEntry) bool {
 
 // hasLostPort reports whether a replicated connection has arrived so late that this gateway has already given one of its
 // ports to a local connection.
-func (r *ConnTableSync) hasLostPort(slot uint32, e *tableEntry) bool {
-	return slices.ContainsFunc(r.ports.portsOf(e), func(p sourcePort) bool {
-		other := r.ports.otherUser(p, slot)
-		return other != nil && r.table.isForwardedHere(other)
+func (ts *ConnTableSync) hasLostPort(slot uint32, e *tableEntry) bool {
+	return slices.ContainsFunc(ts.ports.portsOf(e), func(p sourcePort) bool {
+		other := ts.ports.otherUser(p, slot)
+		return other != nil && ts.table.isForwardedHere(other)
 	})
 }

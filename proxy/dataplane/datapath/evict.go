@@ -34,15 +34,15 @@ type pageEvictor struct {
 // evictPages evicts pages from a full store, those of the heaviest client network first, until no client network finds the store
 // crowded. The data plane only stops a client network from taking more. Without eviction, a few client networks could each keep half
 // of what the others have left.
-func (v *pageEvictor) evictPages(now time.Time) error {
-	s := v.store
-	if now.Sub(v.evictedAt) < evictEvery || !s.isFull() {
+func (e *pageEvictor) evictPages(now time.Time) error {
+	s := e.store
+	if now.Sub(e.evictedAt) < evictEvery || !s.isFull() {
 		return nil
 	}
-	v.evictedAt = now
+	e.evictedAt = now
 	ranked := clientnet.HeaviestFirst(s.holders(), func(h connWithPages) clientnet.ID { return h.origin }, func(h connWithPages) int { return h.pages })
 	if len(ranked) > 0 {
-		v.shortages.Record(clientnet.Store, ranked[0].Item.origin)
+		e.shortages.Record(clientnet.Store, ranked[0].Item.origin)
 	}
 	for _, each := range ranked {
 		hasRoom := s.eighthsFor(each.Left) >= int(planeConstantC_CROWDED_EIGHTHS)
@@ -53,7 +53,7 @@ func (v *pageEvictor) evictPages(now time.Time) error {
 		if !s.releasePages(each.Item.id) {
 			continue
 		}
-		if err := v.vethPair.Send(relay.Command{ID: each.Item.id, Kind: conn.CommandRecheck}); err != nil {
+		if err := e.vethPair.Send(relay.Command{ID: each.Item.id, Kind: conn.CommandRecheck}); err != nil {
 			return err
 		}
 	}

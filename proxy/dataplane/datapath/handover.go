@@ -18,13 +18,13 @@ const maxExact = 1 << 16
 
 // handedOver returns the slots whose exact state a handover may transfer. With more than maxExact idle connections, it
 // returns only the busy slots. The successor recovers the idle connections as after a crash.
-func (r *ConnTableSync) handedOver(serviceShards []conn.ServiceShard) slotSet {
-	r.index.mu.Lock()
-	defer r.index.mu.Unlock()
-	r.index.refreshLocked(nil)
-	slots := slices.Clone(r.index.busy)
-	if r.index.resting(serviceShards) <= maxExact {
-		for i, word := range r.table.bitmaps.establishedSlots() {
+func (ts *ConnTableSync) handedOver(serviceShards []conn.ServiceShard) slotSet {
+	ts.index.mu.Lock()
+	defer ts.index.mu.Unlock()
+	ts.index.refreshLocked(nil)
+	slots := slices.Clone(ts.index.busy)
+	if ts.index.resting(serviceShards) <= maxExact {
+		for i, word := range ts.table.bitmaps.establishedSlots() {
 			slots[i] |= word
 		}
 	}
@@ -33,25 +33,25 @@ func (r *ConnTableSync) handedOver(serviceShards []conn.ServiceShard) slotSet {
 
 // HandOver begins a planned move of some service shards to another gateway. It pauses the service shards until a deadline (see Pause) and
 // then yields the complete state of their connections. The batches form a separate stream, for the successor's ApplyHandover.
-func (r *ConnTableSync) HandOver(serviceShards []conn.ServiceShard, until uint64, yield func(batch []byte) bool) {
+func (ts *ConnTableSync) HandOver(serviceShards []conn.ServiceShard, until uint64, yield func(batch []byte) bool) {
 	for _, serviceShard := range serviceShards {
-		r.roles.Pause(serviceShard, until)
+		ts.roles.Pause(serviceShard, until)
 	}
 	var b recordBatch
-	layout := r.exact.layout()
-	layout.Tag = r.exactTag()
+	layout := ts.exact.layout()
+	layout.Tag = ts.exactTag()
 	b.add(&replica.Batch{Layout: layout})
-	for slot := range r.handedOver(serviceShards).all() {
-		e := r.table.entries[slot].read() // waits for any packet that arrived before the pause
-		isExact := e.TakeoverEpoch == r.table.globals.TakeoverEpoch[e.Part()] && e.Conn.Phase != conn.PhaseRecovering
+	for slot := range ts.handedOver(serviceShards).all() {
+		e := ts.table.entries[slot].read() // waits for any packet that arrived before the pause
+		isExact := e.TakeoverEpoch == ts.table.globals.TakeoverEpoch[e.Part()] && e.Conn.Phase != conn.PhaseRecovering
 		isWanted := e.isReplicated() && slices.Contains(serviceShards, e.Part())
 		if !e.IsLive() || !isExact || !isWanted {
 			continue
 		}
-		r.addHeld(&b, slot, &e)
-		e, _ = r.store.withDigests(slot, e) // otherwise the successor would have to abandon the proof
-		r.services.addressToService(&e)
-		b.addRecord(r.exact.encode(slot, &e, planeClock()))
+		ts.addHeld(&b, slot, &e)
+		e, _ = ts.store.withDigests(slot, e) // otherwise the successor would have to abandon the proof
+		ts.services.addressToService(&e)
+		b.addRecord(ts.exact.encode(slot, &e, planeClock()))
 		if len(b) >= batchSize && !b.flush(yield) {
 			return
 		}
@@ -62,16 +62,16 @@ func (r *ConnTableSync) HandOver(serviceShards []conn.ServiceShard, until uint64
 // ApplyHandover writes the connections from another gateway's HandOver to the table, where they continue without recovery.
 // Call it after SetStandby has made this gateway active. If it fails, the data plane recovers the connections as after a
 // crash.
-func (r *ConnTableSync) ApplyHandover(batch *replica.Batch) error {
-	if len(batch.Records) > 0 && batch.Layout.Tag != r.exactTag() {
+func (ts *ConnTableSync) ApplyHandover(batch *replica.Batch) error {
+	if len(batch.Records) > 0 && batch.Layout.Tag != ts.exactTag() {
 		return errors.New("apply handover from another gateway: it uses a different digest key or runs a different version")
 	}
 	now := planeClock()
-	err := r.exact.decode(batch, now, func(slot uint32, e *tableEntry) error {
+	err := ts.exact.decode(batch, now, func(slot uint32, e *tableEntry) error {
 		if !e.IsLive() || !e.isReplicated() {
 			return errors.New("it is not an open connection that another gateway can continue")
 		}
-		return r.continueExactly(slot, e, batch, now)
+		return ts.continueExactly(slot, e, batch, now)
 	})
 	if err != nil {
 		return fmt.Errorf("apply handover from another gateway: %w", err)
@@ -80,12 +80,12 @@ func (r *ConnTableSync) ApplyHandover(batch *replica.Batch) error {
 }
 
 // continueExactly writes a connection of a handover to the table, under this gateway's takeover epoch.
-func (r *ConnTableSync) continueExactly(slot uint32, e *tableEntry, batch *replica.Batch, now int64) error {
-	if int(slot) >= len(r.table.entries) || !r.localize(e) {
+func (ts *ConnTableSync) continueExactly(slot uint32, e *tableEntry, batch *replica.Batch, now int64) error {
+	if int(slot) >= len(ts.table.entries) || !ts.localize(e) {
 		return nil // the gateways' configurations differ
 	}
-	e.TakeoverEpoch = atomic.LoadUint32(&r.table.globals.TakeoverEpoch[e.Part()])
-	if own := r.table.entries[slot].read(); own.IsLive() && own.TakeoverEpoch == e.TakeoverEpoch-1 {
+	e.TakeoverEpoch = atomic.LoadUint32(&ts.table.globals.TakeoverEpoch[e.Part()])
+	if own := ts.table.entries[slot].read(); own.IsLive() && own.TakeoverEpoch == e.TakeoverEpoch-1 {
 		return nil // this gateway forwarded its packets as a standby, so the incoming state is out of date
 	}
 	if c := &e.Conn; c.Phase.IsOpen() { // after its pause, the other gateway forwards packets that still reach it
@@ -98,7 +98,7 @@ func (r *ConnTableSync) continueExactly(slot uint32, e *tableEntry, batch *repli
 		}
 	}
 	restartWaits(&e.Conn, now)
-	return r.write(slot, e, batch)
+	return ts.write(slot, e, batch)
 }
 
 // restartWaits restarts the timeouts of servers that lag or are silent. The fault may have been in the previous gateway's
@@ -118,7 +118,7 @@ func restartWaits(c *conn.RawConn, now int64) {
 }
 
 // exactTag hashes connVersion and the digest key. A handover can transfer exact state only between gateways with the same tag.
-func (r *ConnTableSync) exactTag() uint64 {
-	sum := sha256.Sum256(fmt.Append(nil, connVersion, r.table.key))
+func (ts *ConnTableSync) exactTag() uint64 {
+	sum := sha256.Sum256(fmt.Append(nil, connVersion, ts.table.key))
 	return binary.BigEndian.Uint64(sum[:])
 }

@@ -40,56 +40,56 @@ type replicatedGateSegments struct {
 }
 
 // replace stores the held bytes in a batch that belong to the record which was just written to a slot.
-func (h *replicatedGateData) replace(slot uint32, batch *replica.Batch) {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.drop(slot)
+func (d *replicatedGateData) replace(slot uint32, batch *replica.Batch) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	d.drop(slot)
 	for _, piece := range batch.GetHeld() {
 		if piece.Slot == slot {
-			e := h.table.entries[slot].read()
+			e := d.table.entries[slot].read()
 			client, _ := e.RealClientAddrs()
-			h.add(e.Generation, clientnet.Of(client.Addr()), piece)
+			d.add(e.Generation, clientnet.Of(client.Addr()), piece)
 		}
 	}
 }
 
 // add keeps bytes of a connection, if its client network has room. The caller holds mu.
-func (h *replicatedGateData) add(generation uint32, from clientnet.ID, piece *replica.HeldBytes) {
-	if room := maxHeld - h.size - h.sizeOf[from]; len(piece.Data) > room {
+func (d *replicatedGateData) add(generation uint32, from clientnet.ID, piece *replica.HeldBytes) {
+	if room := maxHeld - d.size - d.sizeOf[from]; len(piece.Data) > room {
 		return
 	}
-	h.byConn[piece.Slot] = replicatedGateSegments{generation, from, append(h.byConn[piece.Slot].pieces, piece)}
-	h.size += len(piece.Data)
-	h.sizeOf[from] += len(piece.Data)
+	d.byConn[piece.Slot] = replicatedGateSegments{generation, from, append(d.byConn[piece.Slot].pieces, piece)}
+	d.size += len(piece.Data)
+	d.sizeOf[from] += len(piece.Data)
 }
 
 // drop removes the bytes of a slot. The caller holds mu.
-func (h *replicatedGateData) drop(slot uint32) {
-	held := h.byConn[slot]
+func (d *replicatedGateData) drop(slot uint32) {
+	held := d.byConn[slot]
 	for _, piece := range held.pieces {
-		h.size -= len(piece.Data)
-		h.sizeOf[held.clientNet] -= len(piece.Data)
+		d.size -= len(piece.Data)
+		d.sizeOf[held.clientNet] -= len(piece.Data)
 	}
-	if h.sizeOf[held.clientNet] == 0 {
-		delete(h.sizeOf, held.clientNet)
+	if d.sizeOf[held.clientNet] == 0 {
+		delete(d.sizeOf, held.clientNet)
 	}
-	delete(h.byConn, slot)
+	delete(d.byConn, slot)
 }
 
 // restore passes the data plane the bytes of each connection that it now serves, and whose numbers it knows.
-func (h *replicatedGateData) restore() error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	for slot, held := range h.byConn {
-		e := h.table.entries[slot].read()
+func (d *replicatedGateData) restore() error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	for slot, held := range d.byConn {
+		e := d.table.entries[slot].read()
 		hasEnded := e.Generation != held.generation || !e.IsLive()
-		knowsNumbers := h.table.isCurrent(&e) && e.Conn.Phase.IsOpen() && e.Conn.Takeover != conn.TakeoverEstimated
+		knowsNumbers := d.table.isCurrent(&e) && e.Conn.Phase.IsOpen() && e.Conn.Takeover != conn.TakeoverEstimated
 		switch {
 		case hasEnded:
-			h.drop(slot)
-		case knowsNumbers && h.table.mayAnswer(&e):
-			h.drop(slot)
-			if err := h.inject(conn.ID{Slot: slot, Generation: held.generation}, held.pieces); err != nil {
+			d.drop(slot)
+		case knowsNumbers && d.table.mayAnswer(&e):
+			d.drop(slot)
+			if err := d.inject(conn.ID{Slot: slot, Generation: held.generation}, held.pieces); err != nil {
 				return err
 			}
 		}
@@ -97,10 +97,10 @@ func (h *replicatedGateData) restore() error {
 	return nil
 }
 
-func (h *replicatedGateData) inject(id conn.ID, pieces []*replica.HeldBytes) error {
+func (d *replicatedGateData) inject(id conn.ID, pieces []*replica.HeldBytes) error {
 	for _, piece := range pieces {
 		segment := relay.Segment{Seq: piece.Seq, Data: piece.Data}
-		if err := h.commands.inject(id, conn.OriginRestored, int(piece.Leg), segment); err != nil {
+		if err := d.commands.inject(id, conn.OriginRestored, int(piece.Leg), segment); err != nil {
 			return fmt.Errorf("restore held bytes of connection %v: %w", id, err)
 		}
 	}

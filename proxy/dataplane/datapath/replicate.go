@@ -27,12 +27,12 @@ type ConnTableSync struct {
 
 // Changes yields batches with the connections whose replicated state has changed since the last call, for Apply on other
 // gateways. Changes and Snapshot must not run at the same time, but Changes may run while Snapshot's yield waits.
-func (r *ConnTableSync) Changes(yield func(batch []byte) bool) {
+func (ts *ConnTableSync) Changes(yield func(batch []byte) bool) {
 	var b recordBatch
-	for i := range r.table.bitmaps.markedWords(func(s *planeSummary) *uint64 { return &s.Changed }, nil) {
+	for i := range ts.table.bitmaps.markedWords(func(s *planeSummary) *uint64 { return &s.Changed }, nil) {
 		// The data plane marks a connection after it has changed it. If it does so right now, the connection
 		// is read again at the next call.
-		r.addConnections(&b, i, atomic.SwapUint64(&r.table.bitmaps.bits[i].Changed, 0))
+		ts.addConnections(&b, i, atomic.SwapUint64(&ts.table.bitmaps.bits[i].Changed, 0))
 		if len(b) >= batchSize && !b.flush(yield) {
 			return
 		}
@@ -43,12 +43,12 @@ func (r *ConnTableSync) Changes(yield func(batch []byte) bool) {
 // Snapshot yields batches with all connections that this gateway serves. The receiver also closes, in its own table, any connections of the
 // same service shards that are missing from the snapshot. A replication stream must begin with the first batch, which describes the
 // records' layout.
-func (r *ConnTableSync) Snapshot(yield func(batch []byte) bool) {
-	inventory := r.inventory()
+func (ts *ConnTableSync) Snapshot(yield func(batch []byte) bool) {
+	inventory := ts.inventory()
 	var b recordBatch
-	b.add(&replica.Batch{Layout: r.replicated.layout(), Inventory: inventory})
+	b.add(&replica.Batch{Layout: ts.replicated.layout(), Inventory: inventory})
 	for i, w := range inventory.Slots {
-		r.addConnections(&b, i, r.servedIn(i, w)) // another gateway may have taken over since the inventory
+		ts.addConnections(&b, i, ts.servedIn(i, w)) // another gateway may have taken over since the inventory
 		if len(b) >= batchSize && !b.flush(yield) {
 			return
 		}
@@ -58,16 +58,16 @@ func (r *ConnTableSync) Snapshot(yield func(batch []byte) bool) {
 
 // inventory lists what a snapshot covers: the service shards that this gateway serves, each identified by an address, and a bitmap of
 // their connections' slots.
-func (r *ConnTableSync) inventory() *replica.Inventory {
-	inventory := &replica.Inventory{Slots: r.index.refreshedEstablishedSlots()}
+func (ts *ConnTableSync) inventory() *replica.Inventory {
+	inventory := &replica.Inventory{Slots: ts.index.refreshedEstablishedSlots()}
 	for i, word := range inventory.Slots {
-		inventory.Slots[i] = r.servedIn(i, word)
+		inventory.Slots[i] = ts.servedIn(i, word)
 	}
-	r.services.mu.Lock()
-	defer r.services.mu.Unlock()
-	for _, s := range r.services.byID {
+	ts.services.mu.Lock()
+	defer ts.services.mu.Unlock()
+	for _, s := range ts.services.byID {
 		for _, serviceShard := range s.serviceShards() {
-			if r.table.serves(serviceShard) && len(s.Destinations) > 0 {
+			if ts.table.serves(serviceShard) && len(s.Destinations) > 0 {
 				inventory.Services = append(inventory.Services, replica.NewEndpoint(s.addressOf(serviceShard)))
 			}
 		}
@@ -76,9 +76,9 @@ func (r *ConnTableSync) inventory() *replica.Inventory {
 }
 
 // servedIn returns those bits of word i of a bitmap whose connections this gateway serves.
-func (r *ConnTableSync) servedIn(i int, word uint64) uint64 {
+func (ts *ConnTableSync) servedIn(i int, word uint64) uint64 {
 	for slot := range slotsIn(i, word) {
-		if !r.table.serves(r.table.entries[slot].Part()) {
+		if !ts.table.serves(ts.table.entries[slot].Part()) {
 			word &^= bitOf(slot)
 		}
 	}
@@ -86,15 +86,15 @@ func (r *ConnTableSync) servedIn(i int, word uint64) uint64 {
 }
 
 // addConnections adds records for connections of a word of the bitmap: those whose bits are set.
-func (r *ConnTableSync) addConnections(b *recordBatch, word int, set uint64) {
+func (ts *ConnTableSync) addConnections(b *recordBatch, word int, set uint64) {
 	now := monotonic()
 	for slot := range slotsIn(word, set) {
-		e := r.table.entries[slot].read()
-		r.addHeld(b, slot, &e)
+		e := ts.table.entries[slot].read()
+		ts.addHeld(b, slot, &e)
 		if e.hasRealClientHere() {
 			b.add(&replica.Batch{CallerSlots: []uint32{slot}})
 		}
-		if e.IsDirect() && r.services.get(e.Service).IsFTP {
+		if e.IsDirect() && ts.services.get(e.Service).IsFTP {
 			e.Termination = conn.TerminationClients // a successor needs the record to reset the leg; adoptFTP reverses this
 		}
 		if !e.isReplicated() {
@@ -103,13 +103,13 @@ func (r *ConnTableSync) addConnections(b *recordBatch, word int, set uint64) {
 		if !e.Conn.IsDetached() {
 			e.Conn.Sent.End = 0 // the number would soon be outdated, so a successor asks the endpoints
 		}
-		r.services.addressToService(&e)
-		b.addRecord(r.replicated.encode(slot, &e, now))
+		ts.services.addressToService(&e)
+		b.addRecord(ts.replicated.encode(slot, &e, now))
 	}
 }
 
 // addHeld adds the bytes that the store has for a paused client to a batch: see held.go.
-func (r *ConnTableSync) addHeld(b *recordBatch, slot uint32, e *tableEntry) {
+func (ts *ConnTableSync) addHeld(b *recordBatch, slot uint32, e *tableEntry) {
 	c := &e.Conn
 	if !e.IsLive() || !e.isReplicated() || c.HasRoom() {
 		return
@@ -121,7 +121,7 @@ func (r *ConnTableSync) addHeld(b *recordBatch, slot uint32, e *tableEntry) {
 		if !conn.Before(from, to) || to-from > most {
 			continue
 		}
-		if data := r.store.Stored(&compareEvent, l, from, to); data != nil {
+		if data := ts.store.Stored(&compareEvent, l, from, to); data != nil {
 			held := &replica.HeldBytes{Slot: slot, Leg: uint32(l), Seq: from - c.Leg[l].FromServer.After, Data: data}
 			b.add(&replica.Batch{Held: []*replica.HeldBytes{held}})
 		}
@@ -129,11 +129,13 @@ func (r *ConnTableSync) addHeld(b *recordBatch, slot uint32, e *tableEntry) {
 }
 
 // Version returns a hash of a connection's replicated state. Changes has either yielded that state already, or will yield it.
-func (r *ConnTableSync) Version(id conn.ID) uint32 { return r.table.entries[id.Slot].read().Replicated }
+func (ts *ConnTableSync) Version(id conn.ID) uint32 {
+	return ts.table.entries[id.Slot].read().Replicated
+}
 
 // IsServed reports whether this gateway serves a connection. Like Version, it waits for the end of the data plane's current step, so
 // Changes will yield the state that an earlier event reported.
-func (r *ConnTableSync) IsServed(id conn.ID) bool {
-	e := r.table.entries[id.Slot].read()
-	return e.Generation == id.Generation && r.table.serves(e.Part())
+func (ts *ConnTableSync) IsServed(id conn.ID) bool {
+	e := ts.table.entries[id.Slot].read()
+	return e.Generation == id.Generation && ts.table.serves(e.Part())
 }

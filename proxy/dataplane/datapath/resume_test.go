@@ -69,15 +69,15 @@ type tapCounter struct {
 	ends   chan int
 }
 
-func (h *tapCounter) Tap(t *conn.Tap) {
+func (c *tapCounter) Tap(t *conn.Tap) {
 	if t.Kind == conn.TapResponse {
-		h.copied += len(t.Data)
+		c.copied += len(t.Data)
 	}
 }
 
-func (h *tapCounter) Ended(conn.FinalState) {
-	h.ends <- h.copied
-	h.copied = 0
+func (c *tapCounter) Ended(conn.FinalState) {
+	c.ends <- c.copied
+	c.copied = 0
 }
 
 // The daemon gets no body whose length the head announces. If the head also announces the end of the connection, the
@@ -159,13 +159,13 @@ type tapsByPort struct {
 	ends   chan [2]int // the client's port, and the sum
 }
 
-func (h *tapsByPort) Tap(t *conn.Tap) {
+func (p *tapsByPort) Tap(t *conn.Tap) {
 	if t.Kind == conn.TapRequest {
-		h.copied[t.ID] += len(t.Data)
+		p.copied[t.ID] += len(t.Data)
 	}
 }
 
-func (h *tapsByPort) Ended(e conn.FinalState) { h.ends <- [2]int{int(e.Client.Port()), h.copied[e.ID]} }
+func (p *tapsByPort) Ended(e conn.FinalState) { p.ends <- [2]int{int(e.Client.Port()), p.copied[e.ID]} }
 
 // While no daemon reads the ring buffer, one connection sends more than fits. A modest connection after it misses no tap (H11).
 func TestRingIsShared(t *testing.T) {

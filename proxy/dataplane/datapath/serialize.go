@@ -40,11 +40,11 @@ func grantedHolder(slot, requestEnd uint32) serializeLockOwner {
 	return serializeLockOwner(requestEnd)<<32 | serializeLockOwner(conn.TokenGranted)<<holderSlotBits | serializeLockOwner(slot)
 }
 
-func (t serializeLockOwner) slot() uint32 { return uint32(t) & (1<<holderSlotBits - 1) }
-func (t serializeLockOwner) state() conn.TokenState {
-	return conn.TokenState(uint32(t) >> holderSlotBits)
+func (o serializeLockOwner) slot() uint32 { return uint32(o) & (1<<holderSlotBits - 1) }
+func (o serializeLockOwner) state() conn.TokenState {
+	return conn.TokenState(uint32(o) >> holderSlotBits)
 }
-func (t serializeLockOwner) requestEnd() uint32 { return uint32(t >> 32) }
+func (o serializeLockOwner) requestEnd() uint32 { return uint32(o >> 32) }
 
 // activityFunc is EventHandler.Activity.
 type activityFunc func(id conn.ID, requestEnd uint32) session.ServerActivity

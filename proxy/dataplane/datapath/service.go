@@ -212,14 +212,14 @@ func (s *Service) inShard(server Server, number uint8) Server {
 }
 
 // pool returns the source addresses of legs to a server.
-func (x *Server) pool() []netip.Addr { return append([]netip.Addr{x.Source}, x.MoreSources...) }
+func (s *Server) pool() []netip.Addr { return append([]netip.Addr{s.Source}, s.MoreSources...) }
 
 // tier returns when the server receives new connections.
-func (x *Server) tier() planeTier {
+func (s *Server) tier() planeTier {
 	switch {
-	case x.Weight == 0:
+	case s.Weight == 0:
 		return planeTierTIER_UNUSED
-	case x.Backup:
+	case s.Backup:
 		return planeTierTIER_BACKUP
 	}
 	return planeTierTIER_REGULAR

@@ -19,10 +19,10 @@ import (
 
 // SyncPromise tells the data plane that a standby relies on its records until the given time. Until then, a gate opens or lets masked text
 // pass only after conn.CommandConfirm. The deadline never moves backward. The setting survives a restart of the daemon.
-func (r *ConnTableSync) SyncPromise(until time.Time) {
+func (ts *ConnTableSync) SyncPromise(until time.Time) {
 	remaining := time.Until(until)
 	next := uint64(max(0, exactClock()+remaining))
-	promised := &r.table.globals.PromisedUntil
+	promised := &ts.table.globals.PromisedUntil
 	for {
 		prev := atomic.LoadUint64(promised)
 		if prev >= next || atomic.CompareAndSwapUint64(promised, prev, next) {
@@ -33,22 +33,22 @@ func (r *ConnTableSync) SyncPromise(until time.Time) {
 
 // Distrust prepares for the takeover of service shards whose records can be trusted only to the given level. It also affects records that
 // arrive later. Call it before SetStandby. It ignores service shards that this gateway already serves.
-func (r *ConnTableSync) Distrust(serviceShards []conn.ServiceShard, trust replica.TrustLevel) {
+func (ts *ConnTableSync) Distrust(serviceShards []conn.ServiceShard, trust replica.TrustLevel) {
 	if trust == replica.TrustAll {
 		return
 	}
-	t := r.table
+	t := ts.table
 	serviceShards = slices.DeleteFunc(slices.Clone(serviceShards), t.serves)
-	r.outdatedShards.mu.Lock()
-	defer r.outdatedShards.mu.Unlock()
+	ts.outdatedShards.mu.Lock()
+	defer ts.outdatedShards.mu.Unlock()
 	for _, serviceShard := range serviceShards {
-		r.outdatedShards.byServiceShard[serviceShard] = trust
+		ts.outdatedShards.byServiceShard[serviceShard] = trust
 	}
-	for slot := range r.index.liveSlots().all() {
+	for slot := range ts.index.liveSlots().all() {
 		e := &t.entries[slot]
 		e.lock()
 		if slices.Contains(serviceShards, e.Part()) {
-			r.outdatedShards.weaken(e)
+			ts.outdatedShards.weaken(e)
 		}
 		e.unlock()
 	}
@@ -57,9 +57,9 @@ func (r *ConnTableSync) Distrust(serviceShards []conn.ServiceShard, trust replic
 // RecordOverlap records that another gateway served the given service shards at the same time as this gateway, so that their entries may be
 // outdated (recover_if_outdated in replicate.h). It skips stateful and terminated connections: without the lease and the worker's sockets,
 // the other gateway cannot have advanced them.
-func (r *ConnTableSync) RecordOverlap(serviceShards []conn.ServiceShard) {
-	for slot := range r.table.bitmaps.establishedSlots().all() {
-		e := &r.table.entries[slot]
+func (ts *ConnTableSync) RecordOverlap(serviceShards []conn.ServiceShard) {
+	for slot := range ts.table.bitmaps.establishedSlots().all() {
+		e := &ts.table.entries[slot]
 		if slices.Contains(serviceShards, e.Part()) && e.Stateful == 0 && !e.HasTermination() {
 			e.Conn.Sent.HadOverlap = 1 // without the lock, which would make a busy connection drop packets
 		}
@@ -68,32 +68,32 @@ func (r *ConnTableSync) RecordOverlap(serviceShards []conn.ServiceShard) {
 
 // TakeRealClients returns and forgets the clients of a service shard whose connections were terminated by the previous gateway's worker.
 // Call it after a takeover.
-func (r *ConnTableSync) TakeRealClients(serviceShard conn.ServiceShard) []conn.RawTuple {
-	return r.remoteClients.take(serviceShard)
+func (ts *ConnTableSync) TakeRealClients(serviceShard conn.ServiceShard) []conn.RawTuple {
+	return ts.remoteClients.take(serviceShard)
 }
 
 // RecordTransfer tells the standbys the ports of an FTP client's data connection, so that their TakeRealClients returns it too. It stores
 // them with the worker's direct connection from the address leg and does nothing if that connection has ended.
-func (r *ConnTableSync) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
-	f := r.table.flows.find(conn.TupleBetween(leg, ticket.Rendezvous))
+func (ts *ConnTableSync) RecordTransfer(leg netip.AddrPort, clientPort, gatewayPort uint16) error {
+	f := ts.table.flows.find(conn.TupleBetween(leg, ticket.Rendezvous))
 	if f == noFlow {
 		return nil
 	}
-	e := &r.table.entries[f.slot()]
+	e := &ts.table.entries[f.slot()]
 	// The entry's lock would make the connection drop packets. If the slot has just been reused, a client receives a needless ACK.
 	e.Transfer = conn.RawTransfer{ClientPort: conn.BigEndian(clientPort), GatewayPort: conn.BigEndian(gatewayPort)}
-	return r.commands.SendCommand(conn.ID{Slot: f.slot(), Generation: e.Generation}, conn.Command{Kind: conn.CommandReplicate})
+	return ts.commands.SendCommand(conn.ID{Slot: f.slot(), Generation: e.Generation}, conn.Command{Kind: conn.CommandReplicate})
 }
 
 // maxSampled limits the connections that SomeClients reads, so that a full table does not slow a takeover.
 const maxSampled = 16384
 
 // SomeClients returns the addresses of the clients in some service shards, among the first maxSampled connections of the table.
-func (r *ConnTableSync) SomeClients(serviceShards []conn.ServiceShard) []netip.Addr {
+func (ts *ConnTableSync) SomeClients(serviceShards []conn.ServiceShard) []netip.Addr {
 	clients := map[netip.Addr]bool{}
 	sampled := 0
-	for slot := range r.index.liveSlots().all() {
-		if e := &r.table.entries[slot]; slices.Contains(serviceShards, e.Part()) {
+	for slot := range ts.index.liveSlots().all() {
+		if e := &ts.table.entries[slot]; slices.Contains(serviceShards, e.Part()) {
 			client, _ := e.RealClientAddrs()
 			clients[client.Addr()] = true
 		}

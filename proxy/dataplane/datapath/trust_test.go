@@ -73,14 +73,14 @@ func TestGateWaitsForConfirmation(t *testing.T) {
 			labtest.Must(t, err)
 			labtest.WaitFor(t, func() bool { return entry(1).Conn.Gate.Status == conn.GateUnconfirmedOpen })
 			ticket := entry(0).Conn.Gate.ConfirmSeq
-			labtest.Must(t, active.Commands.SendCommand(id, conn.Command{Kind: conn.CommandConfirm, Attempt: ticket - 1}))
+			labtest.Must(t, active.Commands.SendCommand(id, conn.Confirm(ticket-1)))
 			if e := entry(0); e.Conn.Gate.Status != conn.GateUnconfirmedOpen || e.ToClient != 0 {
 				t.Fatalf("after an outdated confirmation the gate is %d, and the client has %d bytes", e.Conn.Gate.Status, e.ToClient)
 			}
 			if ending == "expiry" {
 				active.table.globals.PromisedUntil = 1
 			} else {
-				labtest.Must(t, active.Commands.SendCommand(id, conn.Command{Kind: conn.CommandConfirm, Attempt: ticket}))
+				labtest.Must(t, active.Commands.SendCommand(id, conn.Confirm(ticket)))
 			}
 			_, err = bufio.NewReader(c).ReadString('\n')
 			labtest.Must(t, err)

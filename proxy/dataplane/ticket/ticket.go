@@ -160,23 +160,23 @@ func (r *Registry) issue(fd int, t Ticket) (issued *ticketSlot, owner uint64, er
 }
 
 // claim makes the caller the only writer of a slot.
-func (p *ticketSlot) claim(replaces bool) bool {
-	was := p.owner.Load()
+func (s *ticketSlot) claim(replaces bool) bool {
+	was := s.owner.Load()
 	isAvailable := was == free || replaces && was != writing
-	return isAvailable && p.owner.CompareAndSwap(was, writing)
+	return isAvailable && s.owner.CompareAndSwap(was, writing)
 }
 
 // write fills a claimed slot. The owner comes last, because it makes the ticket valid.
-func (p *ticketSlot) write(t Ticket, owner uint64) {
-	p.from = t.RealClient.From.Addr().As16()
-	p.to = t.RealClient.To.Addr().As16()
-	binary.BigEndian.PutUint16(p.fromPort[:], t.RealClient.From.Port())
-	binary.BigEndian.PutUint16(p.toPort[:], t.RealClient.To.Port())
-	p.service = t.Service
-	p.server = t.Server
-	p.announced = t.RealClient.Announced.Addr().As16()
-	binary.BigEndian.PutUint16(p.announcedPort[:], t.RealClient.Announced.Port())
-	p.isCheck = t.RealClient.IsCheck
-	binary.BigEndian.PutUint16(p.dataPort[:], t.DataPort)
-	p.owner.Store(owner)
+func (s *ticketSlot) write(t Ticket, owner uint64) {
+	s.from = t.RealClient.From.Addr().As16()
+	s.to = t.RealClient.To.Addr().As16()
+	binary.BigEndian.PutUint16(s.fromPort[:], t.RealClient.From.Port())
+	binary.BigEndian.PutUint16(s.toPort[:], t.RealClient.To.Port())
+	s.service = t.Service
+	s.server = t.Server
+	s.announced = t.RealClient.Announced.Addr().As16()
+	binary.BigEndian.PutUint16(s.announcedPort[:], t.RealClient.Announced.Port())
+	s.isCheck = t.RealClient.IsCheck
+	binary.BigEndian.PutUint16(s.dataPort[:], t.DataPort)
+	s.owner.Store(owner)
 }

@@ -136,7 +136,7 @@ func (r *Runner) dropPrimary(ctx context.Context, c inventory.Connection) (from,
 	ctx, cancel := context.WithTimeout(ctx, proofWait)
 	defer cancel()
 	for {
-		if err := r.plane.SendCommand(id, conn.Command{Kind: conn.CommandFailOver, Leg: leg}); err != nil {
+		if err := r.plane.SendCommand(id, conn.ForLeg(conn.CommandFailOver, leg)); err != nil {
 			return 0, 0, err
 		}
 		hasTime := wait.Sleep(ctx, wait.PollEvery)

@@ -267,7 +267,7 @@ func (o *runningOperation) leaveIdle(ctx context.Context, services []*catalog.Se
 		now, exists := o.plane.Progress(c.ID)
 		for i, leg := range now.Legs {
 			if exists && leg.Up && leg.Server == c.Service.Servers[o.target].ID {
-				sendErr = cmp.Or(sendErr, o.plane.SendCommand(c.ID, conn.Command{Kind: conn.CommandLeave, Leg: i}))
+				sendErr = cmp.Or(sendErr, o.plane.SendCommand(c.ID, conn.ForLeg(conn.CommandLeave, i)))
 			}
 		}
 	})

@@ -75,7 +75,7 @@ func Sum(s *catalog.Service, views []ServiceView, slotConflicts int, gap error) 
 func withoutGateway(views []ServiceView, slotConflicts int) Protection {
 	weakest, _ := weakestOf(views, func(v ServiceView) Protection { return v.Protection.Gateway })
 	if weakest.Survives.IsAsConfigured() && slotConflicts > 0 {
-		return Protection{Survives: SurvivalPartly, Reason: "another gateway is missing some connections", Help: "see the findings of sttcp status"}
+		return Protection{Survives: SurvivalPartly, Reason: "another gateway is missing some connections", Help: "see the warnings of sttcp status"}
 	}
 	return weakest
 }

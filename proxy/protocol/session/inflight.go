@@ -144,7 +144,7 @@ func (f *InFlightRequests) addResponse(head []byte, n int, ended bool) {
 }
 
 // length returns the number of bytes stored for the exchange.
-func (x *OpenExchange) length() int { return len(x.Request) + len(x.Head) }
+func (e *OpenExchange) length() int { return len(e.Request) + len(e.Head) }
 
 // keep appends data to a buffer of an exchange, if its request can be repeated.
 func (f *InFlightRequests) keep(x *OpenExchange, buffer, data []byte) []byte {

@@ -123,34 +123,34 @@ func wordsOfRedis(request []byte) redisArgReader {
 }
 
 // next copies the start of the next word into buffer, in upper case, and returns it. The result is empty after the last word.
-func (w *redisArgReader) next(buffer []byte) []byte {
-	word := buffer[:copy(buffer, w.cut())]
+func (r *redisArgReader) next(buffer []byte) []byte {
+	word := buffer[:copy(buffer, r.cut())]
 	for i, b := range word {
 		// Redis removes the quotes of an inline command, and compares words only up to a NUL.
 		isPrintable, isQuote := ' ' <= b && b <= '~', b == '"' || b == '\''
-		w.unclear = w.unclear || !isPrintable || isQuote
+		r.unclear = r.unclear || !isPrintable || isQuote
 		word[i] = capital(b)
 	}
 	return word
 }
 
-func (w *redisArgReader) cut() (word []byte) {
+func (r *redisArgReader) cut() (word []byte) {
 	const spaces = " \t\r\n"
-	if w.isInline {
-		w.rest = bytes.TrimLeft(w.rest, spaces)
-		end := max(bytes.IndexAny(w.rest, spaces), 0)
-		word = w.rest[:end]
-		w.rest = w.rest[end:]
+	if r.isInline {
+		r.rest = bytes.TrimLeft(r.rest, spaces)
+		end := max(bytes.IndexAny(r.rest, spaces), 0)
+		word = r.rest[:end]
+		r.rest = r.rest[end:]
 		return word
 	}
-	start := bytes.IndexByte(w.rest, '\n') + 1
+	start := bytes.IndexByte(r.rest, '\n') + 1
 	if start == 0 {
 		return nil
 	}
-	length, _ := respLength(w.rest[:start]) // respReader has checked it
-	end := min(start+length, len(w.rest))
-	word = w.rest[start:end]
-	w.rest = w.rest[min(end+len("\r\n"), len(w.rest)):]
+	length, _ := respLength(r.rest[:start]) // respReader has checked it
+	end := min(start+length, len(r.rest))
+	word = r.rest[start:end]
+	r.rest = r.rest[min(end+len("\r\n"), len(r.rest)):]
 	return word
 }
 

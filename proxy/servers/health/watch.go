@@ -375,8 +375,8 @@ func (w *RestartWatch) sendPreamble(conn *net.TCPConn) {
 
 // showsReboot reports whether the server's kernel answered a keep-alive with a RST because it lost the connection. A RST at any
 // other time comes from a program that aborted the connection.
-func (e sentinelClose) showsReboot() bool {
-	return errors.Is(e.err, unix.ECONNRESET) && infoOf(e.conn).Probes > 0
+func (c sentinelClose) showsReboot() bool {
+	return errors.Is(c.err, unix.ECONNRESET) && infoOf(c.conn).Probes > 0
 }
 
 func closeIfAny(conn *net.TCPConn) error {

@@ -62,7 +62,7 @@ func (c *Conn) afterEarlyStop() *conn.Command {
 	v := &c.compareEvent
 	if onlyReads := c.onlyReads(); onlyReads || c.isSingleDownload() {
 		isCertain := c.bounds.hasFramedRequests(v.Requested) || !c.input.mayFollowWrite
-		return &conn.Command{Kind: conn.CommandAbandoned, Ends: [2]uint32{v.Requested}, OnlyReads: onlyReads && isCertain}
+		return new(conn.Abandon(v.Requested, onlyReads && isCertain))
 	}
 	c.place = fmt.Sprintf("the client has left, and one server has closed after byte %d of the connection, perhaps before a request "+
 		"that the other server has executed", v.Offset(v.EqualTo))

@@ -147,7 +147,7 @@ func (c *trackedConn) cancelUnwanted(now time.Time, st *conn.StreamState, n pool
 	switch {
 	case a == nil && st.Join.IsRunning():
 		// The data plane is running a join that this daemon does not know.
-		c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: st.Attempt})
+		c.conn.Send(conn.CancelJoin(st.Attempt))
 	case a == nil:
 	case c.conn.Session.Position() == session.Unknown:
 		c.fail(now, NoBoundary)
@@ -157,7 +157,7 @@ func (c *trackedConn) cancelUnwanted(now time.Time, st *conn.StreamState, n pool
 		if c.service.StateOf(a.server.ID).IsFailing() {
 			c.requests.RecordFailedServer(st)
 		}
-		c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: a.number})
+		c.conn.Send(conn.CancelJoin(a.number))
 		c.dropAttempt()
 	}
 }
@@ -178,7 +178,7 @@ func (c *trackedConn) begin(now time.Time, st *conn.StreamState, n pool.LegChang
 	}
 	if n.Leaves {
 		// Drop the old leg now. A later call starts the join.
-		c.conn.Send(conn.Command{Kind: conn.CommandLeave, Leg: n.Leg})
+		c.conn.Send(conn.ForLeg(conn.CommandLeave, n.Leg))
 		c.conn.WakeAt(now.Add(follow.RecheckLater))
 		return
 	}
@@ -247,7 +247,7 @@ func (c *trackedConn) newAttempt(now time.Time, st *conn.StreamState, target *po
 // fail cancels the running join, counts the failure, and sets the backoff.
 func (c *trackedConn) fail(now time.Time, reason FailureReason) {
 	a := c.attempt
-	c.conn.Send(conn.Command{Kind: conn.CommandCancelJoin, Attempt: a.number})
+	c.conn.Send(conn.CancelJoin(a.number))
 	if r := c.requests.CatchUp(); r != nil && r.Difference() != "" {
 		c.counters.Differences = ResumeMismatches{Count: c.counters.Differences.Count + 1, Last: r.Difference(), LastAt: now}
 	}

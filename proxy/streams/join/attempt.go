@@ -123,7 +123,7 @@ func (a *attempt) replayRoom() uint32 {
 
 // acknowledge acknowledges the first `taken` bytes of the joining server, and offers it a window of `room` bytes.
 func (a *attempt) acknowledge(taken, room uint32) {
-	command := conn.Command{Kind: conn.CommandAcknowledge, Attempt: a.number, Received: taken, Room: room, SACK: a.replay.ahead.FirstRange()}
+	command := conn.Acknowledge(a.number, taken, room, a.replay.ahead.FirstRange())
 	hasNothingToSay := taken == 0 && room == 0
 	if !hasNothingToSay && (a.hasResponded || command != a.acknowledged) {
 		a.conn.Send(command)
@@ -138,7 +138,7 @@ func (a *attempt) connect(now time.Time) FailureReason {
 		return TimedOut
 	}
 	if !now.Before(a.retransmitAt) {
-		join := conn.Command{Kind: conn.CommandJoin, Attempt: a.number, Leg: a.leg, Server: a.server.ID, Room: a.replayRoom()}
+		join := conn.StartJoin(a.number, a.leg, a.server.ID, a.replayRoom())
 		if options := a.serverOptions(); options.AnnouncesLess { // otherwise the SYN-ACK is more recent than the last check
 			join.MSS = options.MSS
 		}
@@ -211,10 +211,9 @@ func (a *attempt) awaitsFIN(now time.Time, st *conn.StreamState) bool {
 // switchOn asks the data plane to switch the leg on if the session is at a boundary, and fails a join that has waited too long.
 func (a *attempt) switchOn(now time.Time, st *conn.StreamState, isHeldTooLong bool) FailureReason {
 	if a.conn.CanJoinNow() && !a.awaitsFIN(now, st) {
-		a.conn.Send(conn.Command{
-			Kind: conn.CommandSwitchOn, Attempt: a.number, Ends: a.conn.Ends(), Replayed: a.replay.written, Received: a.replay.received,
-			Replaces: a.replaces, Digest: st.Digest.Sum,
-		})
+		switchOn := conn.SwitchOn(a.number, a.conn.Ends(), a.replay.written, a.replay.received, st.Digest.Sum)
+		switchOn.Replaces = a.replaces
+		a.conn.Send(switchOn)
 		a.conn.WakeAt(now.Add(follow.RecheckAfter(now.Sub(a.replayedAt))))
 	}
 	deadline := a.replayedAt.Add(boundaryTimeout)

@@ -98,7 +98,7 @@ func (j *Joiner) Differed(id conn.ID) {
 	}
 	st, exists := j.config.Plane.Progress(id)
 	if exists && c.isTrial && !st.HasProof && st.BackupLeg().Up {
-		c.conn.Send(conn.Command{Kind: conn.CommandLeave, Leg: 1 - st.Primary})
+		c.conn.Send(conn.ForLeg(conn.CommandLeave, 1-st.Primary))
 		c.failure = FirstResponseDiffers
 		c.count(st.BackupLeg().Server, FirstResponseDiffers)
 	}

@@ -130,11 +130,11 @@ func (p *connPauser) reconcile(now time.Time, st *conn.StreamState, n pool.LegCh
 		return
 	case st.Phase == conn.PhaseParked:
 		p.conn.Parking.IsEnding = true
-		p.conn.Send(conn.Command{Kind: conn.CommandRelease, Resumes: !st.PrimaryLeg().Ended})
+		p.conn.Send(conn.Release(!st.PrimaryLeg().Ended))
 		p.conn.WakeAt(now.Add(follow.RecheckSoon))
 		return
 	case p.mustPark(st) && p.conn.CanJoinNow():
-		p.conn.Send(conn.Command{Kind: conn.CommandPark, Ends: p.conn.Ends()})
+		p.conn.Send(conn.Park(p.conn.Ends()))
 		p.conn.WakeAt(now.Add(2 * follow.RecheckSoon))
 	case !st.Phase.IsHeld() && wantsHold:
 		p.conn.Send(conn.Command{Kind: conn.CommandHold})

@@ -113,8 +113,7 @@ func (a *attempt) endRound(now time.Time, st *conn.StreamState) {
 		}
 		return
 	}
-	a.conn.Send(conn.Command{
-		Kind: conn.CommandSwitchOn, Attempt: a.number, Ends: ends, Replayed: a.replay.written, Received: a.taken(),
-		Replaces: a.replaces, Resumes: true, Digest: digest,
-	})
+	switchOn := conn.SwitchOn(a.number, ends, a.replay.written, a.taken(), digest)
+	switchOn.Replaces, switchOn.Resumes = a.replaces, true
+	a.conn.Send(switchOn)
 }

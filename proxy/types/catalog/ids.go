@@ -109,9 +109,9 @@ func AssignIDs(services []*Service, table Table, path string, log *slog.Logger) 
 }
 
 // Store writes the numbers of the latest services to the file. Errors are only logged.
-func (l *IDAllocator) Store() {
-	now := idTable{Serials: l.serials}
-	for _, s := range l.all.Latest() {
+func (a *IDAllocator) Store() {
+	now := idTable{Serials: a.serials}
+	for _, s := range a.all.Latest() {
 		out := numberedService{Location: s.Location(), Key: s.Key, IDs: s.IDs()}
 		for i, server := range slices.Concat(s.Servers, s.RemovedServers) {
 			stored := numberedServer{Location: s.locationOf(server), ID: server.ID, IsBackup: server.Backup, HasLeft: i >= len(s.Servers)}
@@ -119,14 +119,14 @@ func (l *IDAllocator) Store() {
 		}
 		now.Services = append(now.Services, out)
 	}
-	for _, prev := range l.removed {
-		if slices.ContainsFunc(prev.IDs, l.services.isUsed) {
-			prev.Servers = l.stillUsed(prev.Servers)
+	for _, prev := range a.removed {
+		if slices.ContainsFunc(prev.IDs, a.services.isUsed) {
+			prev.Servers = a.stillUsed(prev.Servers)
 			now.Services = append(now.Services, prev)
 		}
 	}
-	if err := now.write(l.path); err != nil {
-		l.log.Error("connections cannot be matched to their services after the next start", "error", err)
+	if err := now.write(a.path); err != nil {
+		a.log.Error("connections cannot be matched to their services after the next start", "error", err)
 	}
 }
 
@@ -183,20 +183,20 @@ type IDAllocator struct {
 // noID stands for an ID that has not been chosen yet.
 const noID = 1<<16 - 1
 
-func (l *IDAllocator) recordUse(c conn.Conn) (wantsMore bool) {
-	l.services.used[c.Service] = true
+func (a *IDAllocator) recordUse(c conn.Conn) (wantsMore bool) {
+	a.services.used[c.Service] = true
 	for _, leg := range c.Legs {
-		l.servers.used[leg.Server] = true
+		a.servers.used[leg.Server] = true
 	}
 	return true
 }
 
 // keep copies the IDs of a service and its servers from the stored predecessor. Where there is none, it sets noID.
-func (l *IDAllocator) keep(s *Service, prev numberedService) {
-	s.ID = l.services.keep(prev.IDs, 0)
+func (a *IDAllocator) keep(s *Service, prev numberedService) {
+	s.ID = a.services.keep(prev.IDs, 0)
 	s.DirectID = 0
 	if s.Config.EncryptsForServers() {
-		s.DirectID = l.services.keep(prev.IDs, 1)
+		s.DirectID = a.services.keep(prev.IDs, 1)
 	}
 	s.IsNew = s.ID == noID
 	s.Key = prev.Key
@@ -205,9 +205,9 @@ func (l *IDAllocator) keep(s *Service, prev numberedService) {
 		server := &s.Servers[i]
 		server.ID = noID
 		server.Novelty = Added
-		if k := prev.find(s.LocationOf(i)); k >= 0 && !l.servers.taken[prev.Servers[k].ID] {
+		if k := prev.find(s.LocationOf(i)); k >= 0 && !a.servers.taken[prev.Servers[k].ID] {
 			server.ID = prev.Servers[k].ID
-			l.servers.taken[server.ID] = true
+			a.servers.taken[server.ID] = true
 			if !prev.Servers[k].HasLeft {
 				server.Novelty = Kept
 				hasKept = true
@@ -223,17 +223,17 @@ func (l *IDAllocator) keep(s *Service, prev numberedService) {
 }
 
 // complete allocates the IDs that keep left unassigned and fills in s.RemovedServers.
-func (l *IDAllocator) complete(s *Service, prev numberedService) {
+func (a *IDAllocator) complete(s *Service, prev numberedService) {
 	if s.IsNew {
-		l.serials++
-		s.Key = fmt.Sprint(l.serials)
+		a.serials++
+		s.Key = fmt.Sprint(a.serials)
 	}
-	s.ID = l.services.complete(s.ID)
-	s.DirectID = l.services.complete(s.DirectID)
+	s.ID = a.services.complete(s.ID)
+	s.DirectID = a.services.complete(s.DirectID)
 	for i := range s.Servers {
-		s.Servers[i].ID = l.servers.complete(s.Servers[i].ID)
+		s.Servers[i].ID = a.servers.complete(s.Servers[i].ID)
 	}
-	for _, left := range l.stillUsed(prev.Servers) {
+	for _, left := range a.stillUsed(prev.Servers) {
 		if s.Find(left.ID) < 0 && len(left.Location.Addresses) > 0 {
 			s.RemovedServers = append(s.RemovedServers, Server{Server: s.serverAt(left), ID: left.ID})
 		}
@@ -253,9 +253,9 @@ func (s *Service) serverAt(stored numberedServer) configs.Server {
 }
 
 // stillUsed returns the servers that still have connections, with HasLeft set.
-func (l *IDAllocator) stillUsed(servers []numberedServer) (used []numberedServer) {
+func (a *IDAllocator) stillUsed(servers []numberedServer) (used []numberedServer) {
 	for _, server := range servers {
-		if l.servers.isUsed(server.ID) {
+		if a.servers.isUsed(server.ID) {
 			server.HasLeft = true
 			used = append(used, server)
 		}

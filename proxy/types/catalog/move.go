@@ -49,21 +49,21 @@ func (s *Service) Moves(addresses configs.ResolvedAddresses) bool {
 
 // Release frees the IDs of removed servers that no longer have connections. The next Move drops these servers from
 // Service.RemovedServers.
-func (l *IDAllocator) Release(table Table) error {
-	l.servers.used = map[uint16]bool{}
-	return table.Connections(l.recordUse)
+func (a *IDAllocator) Release(table Table) error {
+	a.servers.used = map[uint16]bool{}
+	return table.Connections(a.recordUse)
 }
 
 var errNoID = errors.New("connections still have legs at too many old addresses; end them with sttcp connections kill")
 
 // Move updates a service's servers to the current addresses of their host names and publishes the result as s.Latest. A server's Novelty
 // becomes Added if its address is new to the service, and Kept otherwise. On error, nothing is changed.
-func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Service, error) {
+func (a *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Service, error) {
 	was := s.Latest()
 	next := *was
 	next.Servers = slices.Clone(was.Servers)
-	l.takeServerIDs()
-	isUnused := func(server Server) bool { return !l.servers.isUsed(server.ID) }
+	a.takeServerIDs()
+	isUnused := func(server Server) bool { return !a.servers.isUsed(server.ID) }
 	known := slices.Concat(was.Servers, slices.DeleteFunc(slices.Clone(was.RemovedServers), isUnused))
 	for i := range next.Servers {
 		server := &next.Servers[i]
@@ -77,7 +77,7 @@ func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Se
 		}
 		if k := slices.IndexFunc(known, isThere); k >= 0 {
 			server.ID = known[k].ID
-		} else if server.ID = l.servers.complete(noID); server.ID == noID {
+		} else if server.ID = a.servers.complete(noID); server.ID == noID {
 			return nil, errNoID
 		}
 		if was.Find(server.ID) < 0 {
@@ -90,11 +90,11 @@ func (l *IDAllocator) Move(s *Service, addresses configs.ResolvedAddresses) (*Se
 }
 
 // takeServerIDs marks the IDs of all current and previous servers as taken, and no others.
-func (l *IDAllocator) takeServerIDs() {
-	l.servers.taken = map[uint16]bool{}
-	for _, s := range l.all.Latest() {
+func (a *IDAllocator) takeServerIDs() {
+	a.servers.taken = map[uint16]bool{}
+	for _, s := range a.all.Latest() {
 		for _, server := range slices.Concat(s.Servers, s.RemovedServers) {
-			l.servers.taken[server.ID] = true
+			a.servers.taken[server.ID] = true
 		}
 	}
 }

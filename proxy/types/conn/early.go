@@ -19,7 +19,7 @@ type TCPHeader struct {
 }
 
 // Next returns the sequence number after the segment's last byte or FIN.
-func (e DeferredSegment) Next() uint32 { return e.End() + uint32(Flag(e.FIN)) }
+func (s DeferredSegment) Next() uint32 { return s.End() + uint32(Flag(s.FIN)) }
 
 // Early decodes an event of the kind EventEarly from the parts that follow it. The result refers to payload.
 func (event *RawEvent) Early(s *RawSegment, payload []byte) DeferredSegment {

@@ -40,7 +40,7 @@ var (
 	usesTLS = reasonedVerdict{NeedsTermination, "The client uses TLS, for which each server chooses its own keys. Two legs need the key `tls`, " +
 		"with which the gateway compares the plaintext (docs/TLS.md). To try the plaintext, repeat this command without TLS."}
 	usesSSH = reasonedVerdict{NeedsTermination, "The client uses SSH, for which each server chooses its own keys. Two legs need the `ssh` key, " +
-		"with which the gateway compares the channels (docs/TLS.md)."}
+		"with which the gateway compares the channels (docs/SSH.md)."}
 	usesFTP = reasonedVerdict{NeedsTermination, "The client uses FTP, whose data connections this command cannot follow: a transfer fails, or reaches " +
 		"only the first server. With `protocol: ftp`, the gateway serves FTP with two legs too (docs/FTP.md)."}
 	usesHTTP2 = reasonedVerdict{CannotWork, "The client uses HTTP/2, in which each server chooses the order of its frames."}

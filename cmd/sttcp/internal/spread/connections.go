@@ -18,9 +18,9 @@ type peerFacingBackend struct {
 	b *Backend
 }
 
-func (n peerFacingBackend) Connections(yield func(status.Connection) bool) {
-	for c := range n.b.ownConnections {
-		isVisible := n.b.isShared(c.Service) || c.Service == state.Removed.Name
+func (p peerFacingBackend) Connections(yield func(status.Connection) bool) {
+	for c := range p.b.ownConnections {
+		isVisible := p.b.isShared(c.Service) || c.Service == state.Removed.Name
 		if isVisible && !yield(c) {
 			return
 		}

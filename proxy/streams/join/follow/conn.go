@@ -115,7 +115,7 @@ func (c *Conn) LimitTaps() {
 	}
 	for d := range c.Streams {
 		if st := &c.Streams[d]; st.planSkip(c.Session, session.Direction(d)) {
-			c.Send(conn.Command{Kind: skipKinds[d], Ends: [2]uint32{st.skipTo, st.skipTo}})
+			c.Send(conn.Skip(skipKinds[d], st.skipTo))
 		}
 	}
 }

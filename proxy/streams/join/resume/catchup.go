@@ -84,54 +84,54 @@ func (o *OpenRequests) RecordOvertaken() { o.overtaken++ }
 // RecordUnrepeatable records that another server could not reproduce the response, so that no other server is tried.
 func (o *OpenRequests) RecordUnrepeatable() { o.conn.Session.Flight().Open[0].Differs = true }
 
-func (r *CatchUp) beginRound(now time.Time, st *conn.StreamState) {
-	r.goal = st.Digest
-	if r.requests.offsetOf(st.Digest.At) < r.offset { // the digest waits at a gap in an earlier response
-		r.goal = r.digest
+func (u *CatchUp) beginRound(now time.Time, st *conn.StreamState) {
+	u.goal = st.Digest
+	if u.requests.offsetOf(st.Digest.At) < u.offset { // the digest waits at a gap in an earlier response
+		u.goal = u.digest
 	}
-	r.goalOffset = r.requests.offsetOf(r.goal.At)
-	r.roundBegan = now
+	u.goalOffset = u.requests.offsetOf(u.goal.At)
+	u.roundBegan = now
 }
 
 // Goal returns where both streams end when this round is complete, and the digest of the responses up to there.
-func (r *CatchUp) Goal() (ends [2]uint32, digest uint64) {
-	return [2]uint32{r.requestEnd, r.goal.At}, r.goal.Sum
+func (u *CatchUp) Goal() (ends [2]uint32, digest uint64) {
+	return [2]uint32{u.requestEnd, u.goal.At}, u.goal.Sum
 }
 
 // HasReachedGoal reports whether the server has reproduced all bytes of this round.
-func (r *CatchUp) HasReachedGoal() bool { return r.offset >= r.goalOffset }
+func (u *CatchUp) HasReachedGoal() bool { return u.offset >= u.goalOffset }
 
 // IsLevel reports whether the server has reproduced everything that the client may have received.
-func (r *CatchUp) IsLevel() bool { return r.isLevel }
+func (u *CatchUp) IsLevel() bool { return u.isLevel }
 
 // Difference returns what the server sent differently, as in join.Result.Difference, or "" if nothing is known to differ.
-func (r *CatchUp) Difference() string { return r.difference }
+func (u *CatchUp) Difference() string { return u.difference }
 
 // Size returns the number of bytes kept for retransmission to the client.
-func (r *CatchUp) Size() int { return r.retransmitBuffer.Len() }
+func (u *CatchUp) Size() int { return u.retransmitBuffer.Len() }
 
 // Compare digests the server's next bytes up to the goal, and returns the bytes that it has not consumed. It stops at a head
 // that differs.
-func (r *CatchUp) Compare(st *conn.StreamState, server []byte, masks []*regexp.Regexp) (rest []byte) {
-	r.retransmitBuffer.Acked(st.ClientAcked)
-	key, f := r.conn.Plane.Key(), r.conn.Session.Flight()
-	framedTo := f.Answered + int64(r.conn.Session.Opaque(session.Responses))
-	acked := r.requests.offsetOf(st.ClientAcked)
+func (u *CatchUp) Compare(st *conn.StreamState, server []byte, masks []*regexp.Regexp) (rest []byte) {
+	u.retransmitBuffer.Acked(st.ClientAcked)
+	key, f := u.conn.Plane.Key(), u.conn.Session.Flight()
+	framedTo := f.Answered + int64(u.conn.Session.Opaque(session.Responses))
+	acked := u.requests.offsetOf(st.ClientAcked)
 	rest = server
-	for limit := min(r.goalOffset, framedTo); r.offset < limit && len(rest) > 0; {
-		part, n, isEqual := r.nextPart(f, limit, rest, masks)
+	for limit := min(u.goalOffset, framedTo); u.offset < limit && len(rest) > 0; {
+		part, n, isEqual := u.nextPart(f, limit, rest, masks)
 		if !isEqual {
 			break
 		}
-		r.offset += int64(len(part))
-		if r.replaces && r.offset > acked {
-			r.retransmitBuffer.Add(r.digest.At, part)
+		u.offset += int64(len(part))
+		if u.replaces && u.offset > acked {
+			u.retransmitBuffer.Add(u.digest.At, part)
 		}
-		r.digest.Add(key, part)
+		u.digest.Add(key, part)
 		rest = rest[n:]
 	}
-	if r.HasReachedGoal() && r.digest != r.goal {
-		r.difference = "body"
+	if u.HasReachedGoal() && u.digest != u.goal {
+		u.difference = "body"
 	}
 	return rest
 }
@@ -139,15 +139,15 @@ func (r *CatchUp) Compare(st *conn.StreamState, server []byte, masks []*regexp.R
 // nextPart consumes the first n bytes of server, and returns the corresponding bytes of the client's stream, up to the offset
 // limit. In a body, these are the server's own bytes. For headers, which may differ slightly, they are the version that the
 // client has received.
-func (r *CatchUp) nextPart(f *session.InFlightRequests, limit int64, server []byte, masks []*regexp.Regexp) (part []byte, n int, isEqual bool) {
+func (u *CatchUp) nextPart(f *session.InFlightRequests, limit int64, server []byte, masks []*regexp.Regexp) (part []byte, n int, isEqual bool) {
 	for i := range f.Open {
 		x := &f.Open[i]
-		if x.IsAnswered && x.End <= r.offset {
+		if x.IsAnswered && x.End <= u.offset {
 			continue
 		}
-		if done := r.offset - x.Start; done < int64(len(x.Head)) {
+		if done := u.offset - x.Start; done < int64(len(x.Head)) {
 			part = x.Head[done:min(int64(len(x.Head)), limit-x.Start)]
-			n, isEqual, r.difference = matchHead(part, server, masks)
+			n, isEqual, u.difference = matchHead(part, server, masks)
 			return part, n, isEqual
 		}
 		if x.IsAnswered {
@@ -155,27 +155,27 @@ func (r *CatchUp) nextPart(f *session.InFlightRequests, limit int64, server []by
 		}
 		break
 	}
-	n = int(min(int64(len(server)), limit-r.offset))
+	n = int(min(int64(len(server)), limit-u.offset))
 	return server[:n], n, true
 }
 
 // IsOvertaken reports whether the connection has moved on, so that the resume must be cancelled: the previous server finished
 // the response first, or received a new request, which must not reach two servers (R2).
-func (r *CatchUp) IsOvertaken(st *conn.StreamState) bool {
-	if !r.requests.MayResume(st) || st.Ends[session.Requests] != r.requestEnd {
+func (u *CatchUp) IsOvertaken(st *conn.StreamState) bool {
+	if !u.requests.MayResume(st) || st.Ends[session.Requests] != u.requestEnd {
 		return true
 	}
-	hasAllResponses := r.conn.Session.Position() == session.AtBoundary && st.ClientAcked == r.conn.Ends()[session.Responses]
-	return hasAllResponses && !r.HasReachedGoal()
+	hasAllResponses := u.conn.Session.Position() == session.AtBoundary && st.ClientAcked == u.conn.Ends()[session.Responses]
+	return hasAllResponses && !u.HasReachedGoal()
 }
 
 // SeemsLiveFeed reports whether the joining server is reproducing a response without Content-Length too slowly (H6).
-func (r *CatchUp) SeemsLiveFeed(now time.Time) bool {
-	first := &r.conn.Session.Flight().Open[0]
-	if r.HasReachedGoal() || !r.replaces || first.IsAnswered {
+func (u *CatchUp) SeemsLiveFeed(now time.Time) bool {
+	first := &u.conn.Session.Flight().Open[0]
+	if u.HasReachedGoal() || !u.replaces || first.IsAnswered {
 		return false
 	}
-	return lacksLength(first.Head) && isTooSlow(now.Sub(r.roundBegan), r.offset-first.Start, r.goalOffset-first.Start)
+	return lacksLength(first.Head) && isTooSlow(now.Sub(u.roundBegan), u.offset-first.Start, u.goalOffset-first.Start)
 }
 
 // isTooSlow reports whether a server that needed the time took to reproduce `repeated` of `all` bytes is unlikely to catch up soon.
@@ -186,49 +186,49 @@ func isTooSlow(took time.Duration, repeated, all int64) bool {
 }
 
 // lag returns how many bytes the data plane's digest has advanced beyond the goal.
-func (r *CatchUp) lag(st *conn.StreamState) int64 {
-	return max(0, r.requests.offsetOf(st.Digest.At)-r.goalOffset)
+func (u *CatchUp) lag(st *conn.StreamState) int64 {
+	return max(0, u.requests.offsetOf(st.Digest.At)-u.goalOffset)
 }
 
 // IsStuckAtGap reports whether the goal cannot advance, because a segment from the failed server never reached the gateway.
-func (r *CatchUp) IsStuckAtGap(st *conn.StreamState) bool {
-	return r.conn.HasFailed && HasGap(st) && r.lag(st) == 0
+func (u *CatchUp) IsStuckAtGap(st *conn.StreamState) bool {
+	return u.conn.HasFailed && HasGap(st) && u.lag(st) == 0
 }
 
 // IsRepairAbandoned reports whether the client has ignored the retransmissions of Repair for too long.
-func (r *CatchUp) IsRepairAbandoned(now time.Time) bool { return r.retransmitBuffer.IsAbandoned(now) }
+func (u *CatchUp) IsRepairAbandoned(now time.Time) bool { return u.retransmitBuffer.IsAbandoned(now) }
 
 // Room returns the receive window for the joining server: what it needs to reach the goal, limited to its share of allRoom.
 // unmatched is the number of its bytes that Compare left unconsumed.
-func (r *CatchUp) Room(unmatched int) uint32 {
-	needed := max(r.goalOffset-r.offset, int64(unmatched)+1) // the new server's headers may be longer
-	return uint32(min(needed, int64(max(allRoom/r.requests.shared.catchUps, minRoom))))
+func (u *CatchUp) Room(unmatched int) uint32 {
+	needed := max(u.goalOffset-u.offset, int64(unmatched)+1) // the new server's headers may be longer
+	return uint32(min(needed, int64(max(allRoom/u.requests.shared.catchUps, minRoom))))
 }
 
 // EndRound runs when the new server has matched all bytes up to the goal. It starts another round, unless the server has
 // caught up. A server that replaces the only leg must match everything that the client has (R3). A new backup may be up to
 // maxLag behind. attempt is the number of the join.
-func (r *CatchUp) EndRound(now time.Time, st *conn.StreamState, attempt uint8) (hasCaughtUp bool) {
-	lag := r.lag(st)
-	r.isLevel = lag == 0 && !HasGap(st)
+func (u *CatchUp) EndRound(now time.Time, st *conn.StreamState, attempt uint8) (hasCaughtUp bool) {
+	lag := u.lag(st)
+	u.isLevel = lag == 0 && !HasGap(st)
 	// The digest advances only while there are no gaps, which may never be the case for a server that keeps sending.
-	isLastRound := lag == 0 || now.Sub(r.roundBegan) < shortRound
-	if r.replaces && !r.isLevel && isLastRound {
-		r.conn.Send(conn.Command{Kind: conn.CommandPark, Attempt: attempt, Resumes: true})
+	isLastRound := lag == 0 || now.Sub(u.roundBegan) < shortRound
+	if u.replaces && !u.isLevel && isLastRound {
+		u.conn.Send(conn.ParkForResume(attempt))
 	}
-	if isBehind := r.replaces && lag > 0 || lag > maxLag; !isBehind {
+	if isBehind := u.replaces && lag > 0 || lag > maxLag; !isBehind {
 		return true
 	}
-	r.beginRound(now, st)
+	u.beginRound(now, st)
 	return false
 }
 
 // Repair retransmits bytes that the client lost, from the new server's verified copy, in case the previous server no longer does.
-func (r *CatchUp) Repair(now time.Time, st *conn.StreamState) (hasSent bool) {
-	releases, again := r.retransmitBuffer.Repair(now, r.goal.At, st.Primary)
+func (u *CatchUp) Repair(now time.Time, st *conn.StreamState) (hasSent bool) {
+	releases, again := u.retransmitBuffer.Repair(now, u.goal.At, st.Primary)
 	for _, release := range releases {
-		_ = r.conn.Plane.Release(r.conn.ID, release) // a failed send is repaired by retransmission
+		_ = u.conn.Plane.Release(u.conn.ID, release) // a failed send is repaired by retransmission
 	}
-	r.conn.WakeAt(again)
+	u.conn.WakeAt(again)
 	return len(releases) > 0
 }

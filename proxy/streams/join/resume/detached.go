@@ -79,7 +79,7 @@ func (p *Policy) DetachForStop(now time.Time, st *conn.StreamState, isJoining bo
 	case isBackupBehind(st) && quiet < p.service.Config.Lag.Limit: // a reset could abort a write on the backup
 	default:
 		p.conn.Send(conn.Command{Kind: conn.CommandDropBackup})
-		p.conn.Send(conn.Command{Kind: conn.CommandDetach, Ends: p.conn.Ends()})
+		p.conn.Send(conn.Detach(p.conn.Ends()))
 	}
 }
 

@@ -142,12 +142,12 @@ func (p *Policy) MarkIdleOrDetach(now time.Time, st *conn.StreamState, n pool.Le
 		}
 	case st.Ends != p.conn.Ends(): // a tap is in flight
 	case n.Detaches:
-		p.conn.Send(conn.Command{Kind: conn.CommandDetach, Ends: p.conn.Ends()})
+		p.conn.Send(conn.Detach(p.conn.Ends()))
 		p.conn.Parking.WasLeft = p.conn.Parking.WasLeft || !st.PrimaryLeg().Ended
 		p.service.WaitQueue.WakeFirst()
 		p.conn.WakeAt(now.Add(follow.RecheckAfter(now.Sub(p.requests.exchangeProgress.since))))
 	case !st.IsIdle:
-		p.conn.Send(conn.Command{Kind: conn.CommandMarkIdle, Ends: p.conn.Ends()})
+		p.conn.Send(conn.MarkIdle(p.conn.Ends()))
 		if st.ClientAcked != st.Ends[session.Responses] { // the acknowledgement causes no tap
 			p.conn.WakeAt(now.Add(max(reviewAfter, follow.RecheckAfter(now.Sub(p.requests.exchangeProgress.since)))))
 		}

@@ -130,16 +130,16 @@ type Checksummer struct {
 // Checksum returns the checksum of a reply from a Reader. It ignores times, owners, permissions, the sizes of directories, free
 // space and messages. File names are hashed into unordered, whose sum over a listing does not depend on their order. For a
 // malformed reply or another protocol version, all bytes are included.
-func (d *Checksummer) Checksum(reply []byte) (key []byte, unordered uint64) {
+func (c *Checksummer) Checksum(reply []byte) (key []byte, unordered uint64) {
 	kind, body := reply[lengthSize], cryptobyte.String(reply[headerSize:])
 	switch kind {
 	case typeVersion:
-		d.version = idOf(reply)
+		c.version = idOf(reply)
 	case typeHandle:
-		d.handles++
+		c.handles++
 	}
 	var sum uint64
-	if essence, names, ok := d.reduce(kind, body); ok {
+	if essence, names, ok := c.reduce(kind, body); ok {
 		sum = maphash.Comparable(seed, [3]uint64{uint64(kind), uint64(idOf(reply)), essence})
 		unordered = names
 	} else {
@@ -150,8 +150,8 @@ func (d *Checksummer) Checksum(reply []byte) (key []byte, unordered uint64) {
 
 // reduce returns checksums of the fields in a reply's body that must be equal on both servers. If ok is false, the caller
 // must compare the whole reply.
-func (d *Checksummer) reduce(kind byte, body cryptobyte.String) (essence, names uint64, ok bool) {
-	if d.version != 3 {
+func (c *Checksummer) reduce(kind byte, body cryptobyte.String) (essence, names uint64, ok bool) {
+	if c.version != 3 {
 		return 0, 0, false
 	}
 	switch kind {
@@ -163,14 +163,14 @@ func (d *Checksummer) reduce(kind byte, body cryptobyte.String) (essence, names 
 		essence, ok = readAttributes(&body)
 		return essence, 0, ok
 	case typeName:
-		return d.reduceNames(body)
+		return c.reduceNames(body)
 	case typeExtendedReply:
 		return 0, 0, len(body) == statvfsSize
 	}
 	return 0, 0, false
 }
 
-func (d *Checksummer) reduceNames(body cryptobyte.String) (count, names uint64, ok bool) {
+func (c *Checksummer) reduceNames(body cryptobyte.String) (count, names uint64, ok bool) {
 	var n uint32
 	if !body.ReadUint32(&n) {
 		return 0, 0, false
@@ -184,7 +184,7 @@ func (d *Checksummer) reduceNames(body cryptobyte.String) (count, names uint64, 
 		if !ok {
 			return 0, 0, false
 		}
-		names += maphash.Comparable(seed, [3]uint64{d.handles, maphash.Bytes(seed, name), attributes})
+		names += maphash.Comparable(seed, [3]uint64{c.handles, maphash.Bytes(seed, name), attributes})
 	}
 	return uint64(n), names, true
 }

@@ -28,39 +28,39 @@ type sharedAddresses struct {
 
 // start adds all shared addresses to the host. Until stop is called, it then keeps an address only while isConnected is true
 // for at least one of its shards.
-func (h *sharedAddresses) start(isConnected func(*shard) bool) (stop func()) {
-	if len(host.SharedAddrs(h.cfg)) == 0 {
+func (sa *sharedAddresses) start(isConnected func(*shard) bool) (stop func()) {
+	if len(host.SharedAddrs(sa.cfg)) == 0 {
 		return func() {}
 	}
 	share := func(isWanted func(*shard) bool) {
-		if err := h.share(isWanted); err != nil { // a missing interface must not end the daemon, which other virtual IPs need
-			h.log.Error("cannot change the shared addresses", "error", err)
+		if err := sa.share(isWanted); err != nil { // a missing interface must not end the daemon, which other virtual IPs need
+			sa.log.Error("cannot change the shared addresses", "error", err)
 		}
 	}
 	share(func(*shard) bool { return true })
 	return wait.Go(func(ctx context.Context) {
-		for wait.Sleep(ctx, h.cfg.Cluster.Timing.Heartbeat) {
+		for wait.Sleep(ctx, sa.cfg.Cluster.Timing.Heartbeat) {
 			share(isConnected)
 		}
 	})
 }
 
 // share gives the host the shared addresses of the shards that meet a condition, and removes the others.
-func (h *sharedAddresses) share(isWanted func(*shard) bool) error {
+func (sa *sharedAddresses) share(isWanted func(*shard) bool) error {
 	var wanted []vip.Addr
-	for _, s := range h.shards {
+	for _, s := range sa.shards {
 		if shared := vip.SharedOf(s.cfg.Of); len(shared) > 0 && !slices.Contains(wanted, shared[0]) && isWanted(s) {
 			wanted = append(wanted, shared...)
 		}
 	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if slices.Equal(wanted, h.present) {
+	sa.mu.Lock()
+	defer sa.mu.Unlock()
+	if slices.Equal(wanted, sa.present) {
 		return nil
 	}
-	h.present = wanted
-	withdrawn := slices.DeleteFunc(host.SharedAddrs(h.cfg), func(a vip.Addr) bool { return slices.Contains(wanted, a) })
-	h.log.Info("shared addresses changed", "present", wanted, "withdrawn", withdrawn)
+	sa.present = wanted
+	withdrawn := slices.DeleteFunc(host.SharedAddrs(sa.cfg), func(a vip.Addr) bool { return slices.Contains(wanted, a) })
+	sa.log.Info("shared addresses changed", "present", wanted, "withdrawn", withdrawn)
 	_, removeErr := vip.Remove(withdrawn)
 	_, err := vip.Ensure(wanted) // after an error, restore tries again
 	return errors.Join(removeErr, err)
@@ -73,17 +73,17 @@ const (
 
 // withdraw removes the shared addresses after the shards were handed over and waits until the routers have noticed that. A gateway that
 // found no successor for a shard keeps the address for its connections.
-func (h *sharedAddresses) withdraw(ctx context.Context) error {
-	if len(host.SharedAddrs(h.cfg)) == 0 {
+func (sa *sharedAddresses) withdraw(ctx context.Context) error {
+	if len(host.SharedAddrs(sa.cfg)) == 0 {
 		return nil
 	}
-	if err := h.share((*shard).HasAddress); err != nil {
+	if err := sa.share((*shard).HasAddress); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, withdrawalLimit)
 	defer cancel()
 	for passed := uint64(0); ; {
-		counters, err := h.counters()
+		counters, err := sa.counters()
 		if err != nil || counters.Passed == passed || !wait.Sleep(ctx, withdrawalQuiet) {
 			return err
 		}

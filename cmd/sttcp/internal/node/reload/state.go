@@ -28,12 +28,9 @@ func CheckState(cfg *configs.Config) error {
 }
 
 func checkConnections(node configs.Node) error {
-	prev, exists, err := runstate.Read(node)
+	prev, _, err := runstate.Read(node)
 	if err != nil {
 		return err
-	}
-	if exists && len(prev.Formats) == 0 { // unknown formats cannot be assumed to match
-		return errors.New("the gateway's version does not record its formats")
 	}
 	return controller.CheckConnections(node, prev.Formats)
 }

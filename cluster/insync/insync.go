@@ -1,12 +1,3 @@
-// Package insync decides how far a standby may trust its replicated records when it takes over a shard.
-//
-// A record that says "the gate is closed" is true only if the active gateway has never opened that gate, nor passed masked text, without
-// this standby's confirmation. But the active gateway cannot wait forever for a standby that may be dead. So it gives the standby a sync
-// promise, which expires: "you have all my records, and until time T no gate opens without you". The standby keeps renewing the sync
-// promise. A takeover usually comes after the last sync promise has expired, so the standby also needs evidence that the active gateway had
-// stopped before the expiry.
-//
-// A StandbySyncTracker does no I/O and reads no clock. docs/design/cluster.md describes the whole mechanism.
 package insync
 
 import (

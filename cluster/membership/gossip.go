@@ -1,5 +1,14 @@
 // Package membership finds the nodes of a cluster, and detects failed ones. It uses hashicorp/memberlist, which
 // implements SWIM (Das, Gupta and Motivala, 2002). All gossip is encrypted with a key from cluster.secret_file.
+//
+// # Host names in cluster.join
+//
+// Memberlist gets only IP addresses. Each node resolves the names in the background, discards a partial answer, and stores the
+// last addresses in `state_dir/join` (seeds.go). While voters are missing, a node also looks for them at the addresses from which
+// they have opened a stream of the link.
+//
+// A node that has never had the addresses cannot see the other standbys. Two such gateways could take a virtual IP at the same
+// moment, so only a gateway without a possible rival (docs/CLUSTER.md) takes over.
 package membership
 
 //go:generate go tool protogen meta.proto

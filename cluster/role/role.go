@@ -1,13 +1,3 @@
-// Package role decides when a gateway serves a shard, which is usually a whole virtual IP. Its StateMachine combines the election
-// (package election) with the lease that stateful services need (package lease). It also controls planned handovers, and the
-// lifetime of the address.
-//
-// The caller reports events through the StateMachine's methods and then calls Step until it returns nil. A StateMachine does no I/O
-// and reads no clock. Its times count from the host's boot, so Time.UnixNano is CLOCK_BOOTTIME, which the data plane reads
-// too.
-//
-// Becoming standby resets a gateway's TLS, SSH and FTP clients, so a slow disk or a late renewal must not cause it. See
-// whyStepDown, and docs/design/cluster.md.
 package role
 
 import (

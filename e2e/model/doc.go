@@ -20,4 +20,35 @@
 // kind of fault strike in each phase of each mode (steered.go).
 //
 // The package needs cgo: CGO_ENABLED=1 go test ./e2e/model. Without cgo it is empty.
+//
+// # Steered and long schedules
+//
+// Random faults seldom hit a takeover, or a phase that lasts milliseconds. TestCrashes therefore steers its schedules to the
+// moments at which the gate changes, and TestPhases must reach each transition, and each combination of a mode, a phase and a
+// fault.
+//
+// A run normally covers only minutes. In the schedules of TestAges, however, up to 500 days and 4 GiB pass between two exchanges,
+// and most faults strike afterwards.
+//
+// # Hostile clients and faulty backups
+//
+// In the schedules of TestHostileClient, the client completes its handshake and then sends segments with arbitrary numbers,
+// flags, timestamps and bytes. The gateway owes such a client nothing, so only P8 to P10 are checked after its first invalid
+// segment. The model has no IP headers; e2e/scenarios/hostile adds TTLs, checksums and ICMP with a real gateway.
+//
+// In the schedules of TestFaultyBackup, the backup closes, resets or hangs at any byte, while the primary is slow or busy.
+// e2e/ordinarydays has a test of the same name with a real gateway.
+//
+// # Limits and waits
+//
+// Each limit may excuse only a fixed share of the runs. The runs are hostile on purpose, so these shares say nothing about a real
+// network.
+//
+// A limit excuses only an error that occurs within 10 s. A longer wait needs one of two reasons (e2e/model/wait.go): a direct
+// connection to the client's server would wait too, or no daemon that knows the connection is running.
+//
+// # Tests of the model itself
+//
+// TestAgree feeds the model's packets to the real eBPF program in the kernel and compares the results.
+// e2e/model/mutations_test.go puts one deliberate bug at a time into the core and requires the model to find it.
 package model

@@ -4,7 +4,7 @@ package model
 
 import "bytes"
 
-// This file checks the rules H1 to H5 of docs/design/comparison.md in the resume schedules with one leg.
+// This file checks the rules H1 to H5 of proxy/streams/join/resume in the resume schedules with one leg.
 
 // idleFINAfter is the minimum time in milliseconds for which the gateway keeps an idle HTTP connection open without a server.
 const idleFINAfter = 10_000

@@ -19,7 +19,7 @@ type standby struct {
 }
 
 // replication simulates the ordered stream from the first gateway to the second one, with the confirmations and sync promises of
-// docs/design/cluster.md. An update that is on its way is lost if the first gateway dies.
+// cluster/insync. An update that is on its way is lost if the first gateway dies.
 type replication struct {
 	world *world
 

@@ -12,7 +12,7 @@ import (
 )
 
 // Resume schedules test HTTP connections whose requests are retried on another server. They check the rules R1 to R5 of
-// docs/design/comparison.md. The simulated operator checks R6, by its deadline for a drain.
+// proxy/streams/join/resume. The simulated operator checks R6, by its deadline for a drain.
 
 // crashingRequest is a request that crashes every server that executes it.
 type crashingRequest struct {

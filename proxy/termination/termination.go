@@ -1,22 +1,3 @@
-// Package termination defines the interfaces between the worker, which terminates TLS, SSH and FTP, and its protocol handlers.
-//
-// Two servers never produce the same ciphertext, so their responses can be compared only as plaintext. For a service with `tls`
-// or `ssh`, the worker, an unprivileged child process, therefore accepts the clients and decrypts their traffic. It also
-// accepts the clients of a service with `accept_proxy`, because the PROXY header must be read before the data plane chooses a
-// server. The packages in this folder are:
-//
-//	supervisor  starts and watches the workers; it runs in the daemon
-//	control     the messages between the supervisor and a worker
-//	keys        reads and checks certificates and keys
-//	worker      accepts clients, enforces limits, and passes each client to a Handler
-//	ticket      (in proxy/dataplane) lets the worker connect through the data plane on behalf of a client
-//	loads       each server's number of connections, for load balancing
-//	locks       orders the writes of all workers
-//	tlsproxy    the Handlers for TLS and for plain TCP
-//	sshproxy    the Handler for SSH
-//	ftpproxy    the Handler for FTP
-//
-// docs/design/servers.md describes how they work together.
 package termination
 
 import (

@@ -1,15 +1,3 @@
-// Package clock passes times to another daemon, so that a step of the wall clock does not change their age.
-//
-// Within a process, a time.Time has a reading of the monotonic clock, by which Go compares it. Go's encodings drop that reading. This
-// package encodes it as CLOCK_MONOTONIC, together with an ID of the clock, which is derived from the host's boot ID. The reader converts
-// the reading to a time.Time of its own process:
-//
-//	the time is from                        its age follows from
-//	this boot of this host                  the reading
-//	another gateway that has been heard     the reading, and the offset between the two clocks (see Learn)
-//	any other boot                          the wall clock, but the time never lies in the future
-//
-// Because of the last row, store the beginning of a period that must outlast a reboot, and not its end.
 package clock
 
 import (

@@ -22,7 +22,7 @@ import (
 	"sttcp/proxy/operator/status"
 )
 
-// This file tests the connections that are between two requests: H1, H2 and H9 of docs/design/comparison.md.
+// This file tests the connections that are between two requests: H1, H2 and H9 of proxy/streams/join/resume.
 
 // store has two webapp.Pool behind a service with `protocol: http`.
 type store struct {

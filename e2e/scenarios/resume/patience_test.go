@@ -20,7 +20,7 @@ import (
 	"sttcp/proxy/operator/status"
 )
 
-// This file tests the requests that are in flight at a server that is down: H3, H5 and H10 of docs/design/comparison.md.
+// This file tests the requests that are in flight at a server that is down: H3, H5 and H10 of proxy/streams/join/resume.
 
 // begin connects, sends a request, and waits until a server has begun it.
 func (s *store) begin(method, query string) (c *rig.Conn, id int64, server *lab.Host) {

@@ -1,5 +1,3 @@
-// Package bpf contains the sources of the data plane. e2e/model imports it, so that Go compiles the model again when
-// they have changed.
 package bpf
 
 import "embed"

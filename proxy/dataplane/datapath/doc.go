@@ -29,8 +29,8 @@
 //   - bpfmap provides operations on any eBPF map.
 //   - ctypes converts C values between builds, for upgrades and for replication.
 //
-// The files are layered, one layer per line below: basic types, the connection table, loading, services, operations on connections,
-// replication, and the top level. With few exceptions, each file uses only earlier files:
+// This is a reading order of the files, with one line each for basic types, the connection table, loading, services, operations on
+// connections, replication, and the top level:
 //
 //	gen plane_bpfel clock config service
 //	entry slots flows table shares timers probes suspect schedule index ports store evict
@@ -40,7 +40,7 @@
 //	roles records remoteclients replicate apply takeover handover
 //	datapath supported
 //
-// docs/design/dataplane.md describes the connection table. This package and proxy/dataplane/bpf/tc use these terms:
+// This package and proxy/dataplane/bpf/tc use these terms:
 //
 //	slot            a connection's index in the table, the same on all gateways
 //	entry           the state of the connection in a slot
@@ -54,4 +54,42 @@
 //	takeover epoch  how often this gateway has taken a service shard over. Connections of an earlier epoch must be recovered
 //	share           the slots in which one shard may open connections
 //	stash           a pinned map in which a daemon leaves its sessions or queues for the next daemon
+//
+// # The table
+//
+// Each connection occupies a slot of the connection table, with the same number on all gateways. A hash table with a secret key,
+// called `flows`, maps a packet's addresses and ports to the slot. A new connection never takes a slot, a port or a 4-tuple away
+// from an established connection. It may replace a half-open connection, so that a SYN flood cannot lock clients out.
+//
+// For the reserve (docs/SECURITY.md), the data plane counts the established connections of each client address
+// (proxy/dataplane/bpf/tc/load.h). It checks the count at the SYN, and again at the handshake's last ACK, which it drops until
+// there is room. Later packets cost nothing. A joining leg, and the worker's additional connections for a transfer or for
+// `tls.servers`, may use the reserve.
+//
+// Neither periodic work nor a failover scans the table. The daemon keeps an index, for which it reads only the slots that are
+// busy or that a packet has touched (proxy/dataplane/datapath/index.go). When a server's state changes, the data plane applies
+// the change to busy connections at once, and to idle connections in the background.
+//
+// # The ports of legs
+//
+// proxy/dataplane/bpf/tc/ports.h explains how a leg gets its source address and port. The gateway stores each port's last
+// sequence number and timestamp. The next SYN from that port uses higher values, so that a server in TIME-WAIT accepts it (RFC
+// 6191).
+//
+// A standby gateway marks the source ports of the active gateway's connections as used. After a takeover, it allocates ports half
+// the port range away from the newest connection that it knows about. The failed gateway may have used the next few ports for
+// connections that it never replicated, and that the servers still have.
+//
+// The gateway forwards a server's FIN only when both servers have closed. Because of this delay, a client that closes right after
+// the response sometimes closes first. The TIME-WAIT state then stays on the client instead of the server.
+//
+// # Upgrades
+//
+// The eBPF maps stay pinned in the kernel across daemon restarts, together with a description of their layout. If a new version
+// has a different layout, it creates new maps. It locks all entries of the old connection table, which stops the old program from
+// forwarding. Then it copies connections, services and the payload copies that the daemon has not read, matching fields by name,
+// and replaces the program (proxy/dataplane/datapath/ctypes). Clients and servers retransmit the packets that were dropped in the
+// meantime. The connection table is enlarged in the same way.
+//
+// If a value does not fit the new layout, the new daemon fails to start, and the old program resumes forwarding.
 package datapath

@@ -20,7 +20,7 @@ import (
 	"sttcp/proxy/dataplane/datapath/relay"
 )
 
-// This file tests the table "A router's duties" in docs/design/dataplane.md.
+// This file tests the list "A router's duties" in proxy/dataplane/bpf/doc.go.
 
 // atEgress runs a program for each packet that leaves by an interface. The packet passes, unless the program jumps to "drop".
 func (h *host) atEgress(t *testing.T, device string, program ...asm.Instruction) {

@@ -13,7 +13,7 @@ import (
 
 // This file is the daemon's half of `serialize: true`, which makes both servers of a service execute the requests of all clients
 // in the same order, so that their copies of the data stay equal. TCP orders requests only within a connection, so the gateway
-// lets only one connection of the service send at a time (docs/design/comparison.md; the data plane's half is order.h).
+// lets only one connection of the service send at a time (proxy/streams/order; the data plane's half is order.h).
 //
 //   - The token is the permission to send. Each service has one, in memory shared with the data plane.
 //   - The holder is the connection that has the token. The type serializeLockOwner is the word that identifies it.

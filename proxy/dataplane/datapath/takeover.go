@@ -15,7 +15,7 @@ import (
 // This file contains the ConnTableSync methods that a gateway calls around a takeover.
 //
 // A successor trusts a backup only if the connection's record says that the gate is closed. SyncPromise and Distrust are the
-// two sides of the agreement that makes such a record reliable: see docs/design/cluster.md.
+// two sides of the agreement that makes such a record reliable: see cluster/insync.
 
 // SyncPromise tells the data plane that a standby relies on its records until the given time. Until then, a gate opens or lets masked text
 // pass only after conn.CommandConfirm. The deadline never moves backward. The setting survives a restart of the daemon.

@@ -1,5 +1,11 @@
 // Package trace reads the data plane's flight recorder (proxy/dataplane/bpf/tc/trace.h), saves its records in files, and prints them as a
 // timeline. It reads the pinned maps directly, so a trace continues while the daemon is reloading or down.
+//
+// For `sttcp trace`, the data plane records each step of the selected connections. A record contains the step's input and output,
+// and the connection's state before and after it. The model (e2e/model) can thus replay any step, even after a gap.
+//
+// The reader erases all digests, because the digests of single keystrokes would reveal these keystrokes. A replay therefore
+// cannot find a bug in the digest arithmetic.
 package trace
 
 import (

@@ -62,7 +62,7 @@ type InFlightRequests struct {
 	isOff bool
 }
 
-// obstacle returns why the requests in flight must not be retried, or "" (rule R1 in docs/design/comparison.md).
+// obstacle returns why the requests in flight must not be retried, or "" (rule R1 in proxy/streams/join/resume).
 func (f *InFlightRequests) obstacle() JoinObstacle {
 	switch {
 	case slices.ContainsFunc(f.Open, func(x OpenExchange) bool { return x.safety != safe }):

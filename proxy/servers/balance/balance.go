@@ -4,6 +4,10 @@
 //
 // Both implementations use exactly the same arithmetic, so a client gets the same server from either. TestRankAgrees in
 // proxy/dataplane/datapath checks that. The only difference is that the data plane also counts half-open legs.
+//
+// To choose servers for a connection, the gateway gives each usable server a rank. The server with the lowest rank becomes the
+// primary, and a second pass over the other servers finds the backup. The criteria are, in this order: health, regular servers
+// before those with `backup: true`, room below `maxconn`, and the `balance` method.
 package balance
 
 import (

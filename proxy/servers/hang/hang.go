@@ -1,16 +1,3 @@
-// Package hang decides whether a server's program hangs. The kernel of such a program still accepts connections and acknowledges data,
-// so on one connection a hang looks like a slow request. The decision therefore uses evidence about the whole server:
-//
-// A server hangs if a client has waited lag.limit for it, its program has shown no sign of life in that time or within a second of a
-// question, and another server's program has.
-//
-// A sign of life is a response begun on any connection, or a reaction to the question. The question is a health check or an empty
-// connection, and is the caller's job. Without the last condition, two printers that are out of paper would blame each other.
-//
-// A program whose handlers are all stuck may still react to the question. Its reactions therefore stop counting once clients have waited
-// for 16 times lag.limit without any response.
-//
-// The package does no I/O and reads no clock. A Detector is not safe for concurrent use.
 package hang
 
 import (

@@ -10,9 +10,14 @@
 // represent a period of time. If nothing is known about a server, its first check decides.
 //
 // A check can also fail because this daemon was starved of CPU time, or because the host is out of resources. Such a result is
-// not reported, and the check is retried. However, if the kernel confirms that the retry's SYN went unanswered, the failure
-// counts no matter how late the daemon is. Otherwise a starved standby would appear to reach a server that the active gateway
-// has lost.
+// not reported, and the check is retried, up to three times. However, if the kernel confirms that the retry's SYN went
+// unanswered, the failure counts no matter how late the daemon is. Otherwise a starved standby would appear to reach a server
+// that the active gateway has lost.
+//
+// In a cluster, the election prefers the gateway that reaches more servers. It compares only checks sent from each gateway's own
+// address, so the active gateway checks twice: from the virtual IP and from its own address. Otherwise a server without a route
+// to the virtual IP would always look healthier from the standby. For a stateful service, a single failed check from a gateway's
+// own address counts, because the failover to the backup server waits until the standby cannot reach the server either.
 package health
 
 import (

@@ -6,6 +6,8 @@
 //
 // While no daemon runs, the client that retransmits first takes a free place. A reload keeps the order of the queue, but a
 // crash or a takeover loses it.
+//
+// The data plane counts only established connections, so that forged SYNs cannot fill a limit (proxy/dataplane/bpf/tc/load.h).
 package queue
 
 import (

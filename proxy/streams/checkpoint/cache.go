@@ -1,8 +1,21 @@
 // Package checkpoint replicates sessions to other gateways, and passes them to the next daemon. A session is what the gateway
-// needs to rebuild a connection on another server, such as the login. A checkpoint is a serialized session.
+// needs to rebuild a connection on another server, such as the login.
 //
 // While this gateway serves a connection, package join has the live session. Otherwise the Cache stores the last checkpoint,
 // as opaque bytes. Checkpoints contain passwords, so callers must never write the batches to a file or a log.
+//
+// A checkpoint contains everything that another daemon needs to follow a session: the journal, the parser's state, and the
+// position in both streams. The active gateway sends a checkpoint to the standbys when a connection has changed and then been
+// idle for 100 to 200 ms. Busy connections are skipped, because their checkpoints would be out of date at once.
+//
+// A planned handover to another gateway transfers up-to-date checkpoints. A reload passes them to the next daemon in the stash, a
+// pinned eBPF map, because journals contain passwords and must not be written to a file. A daemon that crashes leaves no
+// checkpoints. An outdated checkpoint is always detected, because the next payload does not continue at its position. A new
+// gateway or daemon cancels the joins that are in progress, and starts them again.
+//
+// A reload pauses a connection rather than lose its taps. No daemon reads the ring buffer while the kernel verifies the new data
+// plane, and no buffer would be large enough for every rate. So for 10 s after a daemon has left, the data plane drops a packet
+// whose tap might find no room, and the sender retransmits the packet (`must_await_daemon` in proxy/dataplane/bpf/tc/events.h).
 package checkpoint
 
 import (

@@ -1,9 +1,3 @@
-// Package order schedules the clients of a service with `serialize: true`, so that both servers execute all requests in the
-// same order. It does no I/O and reads no clock. docs/design/comparison.md explains the rules.
-//
-// Only the connection that holds the service's token may send; this period is its time slice. The packets of other connections wait
-// in a Queue. Queue.Step decides when the time slice is over, from two inputs: the servers' progress, as the data plane sees it,
-// and the state of the protocol, as the holder's session has parsed it. All times come from one monotonic clock.
 package order
 
 import (

@@ -1,12 +1,3 @@
-// Package ftpproxy is the Handler for FTP (RFC 959) and FTPS (RFC 4217). It acts as an FTP server to the client, and as a
-// passive-mode client of each real server. It follows three rules:
-//
-//   - One server executes a read. If that server fails, another server repeats the read, and must send the same bytes as the
-//     client has received so far. Listings, times and reply texts may differ between the servers.
-//   - All servers execute a write, in the same order. The write is confirmed once each server has confirmed it or is stale.
-//   - The session's login and settings are sent to a server when it is first needed, and again after it returns.
-//
-// Package mirror makes the decisions, package wire parses, and this package does the I/O. See docs/design/servers.md.
 package ftpproxy
 
 import (

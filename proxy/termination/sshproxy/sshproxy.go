@@ -1,5 +1,18 @@
 // Package sshproxy terminates the SSH connections of a service's clients. Package login authenticates a client at the
 // servers, and package relay then forwards its channels.
+//
+// # What an SSH transfer costs
+//
+// x/crypto/ssh writes each long packet in two pieces. While data waits in a channel, it also sends a window update after every
+// read. Each of these writes makes its own trip through the data plane, so the worker avoids them:
+//
+//   - takeover/rawio queues writes of 4 KiB or more, and sends them together when the writer pauses or 128 KiB are queued. A
+//     smaller write sends the queue and itself at once. So keystrokes never wait, and no data is still queued when a channel's
+//     EOF or close has been sent.
+//   - An SFTP reply is read together with the length of the next reply.
+//
+// Long SFTP replies and long pieces of an upload use pooled buffers. The library still allocates a buffer for each packet that it
+// receives, and copies each byte several times.
 package sshproxy
 
 import (

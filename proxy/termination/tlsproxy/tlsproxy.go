@@ -1,13 +1,3 @@
-// Package tlsproxy terminates TLS for a service's clients and passes the plaintext to the data plane, which compares responses
-// and fails over as for any other connection.
-//
-// If the servers use TLS too, the data plane's connection to each server (a leg) leads back to the worker. There a re-encryptor
-// encrypts the leg for the real server:
-//
-//	client ==TLS== Serve --- plane -+- ServeReencryptor ==TLS== server 1
-//	                                +- ServeReencryptor ==TLS== server 2
-//
-// PlainHandler is the same relay for a service without encryption.
 package tlsproxy
 
 import (

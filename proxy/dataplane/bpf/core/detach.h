@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* Keeps an idle HTTP connection open without a server (H1 and H2 in docs/design/comparison.md).
+/* Keeps an idle HTTP connection open without a server (H1 and H2 in proxy/streams/join/resume).
  *
  * The daemon marks a connection as idle when it is between two requests and has no login. The next request clears the mark. After
  * a crash of the daemon, the mark tells the next daemon that it can start parsing here.

@@ -15,7 +15,7 @@
  *   J4  If the new leg replaces the only leg, no byte outside the journal and the repeated requests reaches two servers.
  *   J5  A failed join delays at most one client request.
  *
- * docs/design/comparison.md has the additional rules of a resume. */
+ * proxy/streams/join/resume has the additional rules of a resume. */
 #ifndef CORE_JOIN_H
 #define CORE_JOIN_H
 

@@ -363,7 +363,7 @@ FUNCTION drop_stored(struct conn *c, struct step *s)
 	if (is_proving(c) && c->gate.status == GATE_OPEN && seq_after(data_delivered(c), proof->digested_to)) {
 		give_up(c, s, PROOF_DIFFERS);
 		proof->digested_to = seq_max(stream_end(&proof->stream[LEG0]), stream_end(&proof->stream[LEG1]));
-		proof->balance++; /* no verdict can bring it back to 0 */
+		proof->balance++; /* the lost bytes are in no digest, so the digests must never agree */
 	}
 	for (int l = 0; l < LEGS; l++) {
 		truncate_stream(&proof->stream[l], proof->digested_to);
@@ -454,12 +454,25 @@ INLINE bool advance_splice(struct conn *c, struct step *s)
 	return !is_unprovable(c, s) && !has_stalled(c, s);
 }
 
-/* ---- after each step ---- */
+/* ---- after a takeover ---- */
+
+/* The store is not replicated, so a gateway that takes over has none of the bytes that were being compared. It cannot prove
+ * the past, and must rely on the connection's record: if the gate was closed, the previous gateway has proven every byte that
+ * the client has. The comparison then restarts at the client's position. There are three complications:
+ *
+ *   - The client may acknowledge bytes that this gateway has never seen, because they passed through the previous gateway. The
+ *     comparison skips them (record_client_ack). If they may have passed unproven, the backup counts as diverged.
+ *   - The client may have several gaps, and the servers would fill only these. This gateway makes the servers resend
+ *     everything in order instead, which is called reneging (record_client_ack, end_reneging).
+ *   - The record of a stateful connection may be missing the last verdict. The backup must then match one more byte before it
+ *     may replace the primary (doubt_alignment). */
 
 /* is_proof_idle reports whether the proof has not advanced for a second. */
 INLINE bool is_proof_idle(const struct conn *c, const struct step *s) { return s->now - c->proof.progress_at > PROBE_EVERY; }
 
-/* skip_to_client restarts the comparison after the bytes that the client has acknowledged, or that a failover barrier covers. */
+/* skip_to_client restarts the comparison at the client's acknowledgement, without comparing the bytes before it. If a failover
+ * barrier is pending, the comparison restarts there instead, because the previous gateway has already accepted the masked text
+ * before it. That does not apply to the barrier of doubt_alignment(), which no verdict has set. */
 FUNCTION skip_to_client(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -467,8 +480,8 @@ FUNCTION skip_to_client(struct conn *c, const struct step *s)
 	return 0;
 }
 
-/* lacks_proven_bytes reports whether a stream is missing bytes that the client received through a previous gateway's closed
- * gate. */
+/* lacks_proven_bytes reports whether the client has acknowledged bytes that this gateway has not seen from both servers, but
+ * that are known to be equal, because they passed the previous gateway's closed gate. */
 INLINE bool lacks_proven_bytes(const struct conn *c)
 {
 	if (!was_taken_over(c) || !is_proving(c) || !seems_equal(c) || c->proof.is_doubted)
@@ -476,7 +489,9 @@ INLINE bool lacks_proven_bytes(const struct conn *c)
 	return !has_gate_opened(c) && !c->gate.is_open_elsewhere && seq_after(data_acked(c), common_contiguous_end(c));
 }
 
-/* end_reneging skips the proven bytes that a server does not repeat. Another gateway may have acknowledged them. */
+/* end_reneging stops waiting for the servers to resend bytes that the client already has (see record_client_ack). A server
+ * never resends bytes that the previous gateway has acknowledged to it. So after a second without progress, the comparison
+ * skips these bytes. That is safe, because the previous gateway has proven them. */
 FUNCTION end_reneging(struct conn *c, const struct step *s)
 {
 	GIVEN(c, s);
@@ -485,14 +500,18 @@ FUNCTION end_reneging(struct conn *c, const struct step *s)
 	return 0;
 }
 
-/* record_client_ack updates the proof from the client's acknowledgement. Around a takeover the client can have bytes that this
- * gateway has not seen, so the comparison restarts. If its gate was closed, the previous gateway already proved these bytes, and
- * all bytes before a failover barrier too. Other bytes that are not proven yet can no longer be compared.
+/* record_client_ack updates the proof from the client's acknowledgement. On any connection, it clears a failover barrier that
+ * the client has passed. The rest applies only after a takeover.
  *
- * If the client has more gaps, the servers would retransmit only these gaps. The comparison would restart after each gap and
- * discard the held retransmissions, causing a timeout. The data plane therefore reneges instead: its acknowledgement stops before
- * the SACKed bytes (proof_limit). The servers then forget the previous gateway's SACK blocks and retransmit everything in order
- * (RFC 2018, 8). */
+ * The comparison restarts at the client's first acknowledgement, and at each later one that covers bytes which this gateway
+ * has not seen. If the previous gateway's gate was closed, the skipped bytes are proven. Otherwise they can never be compared,
+ * and the backup counts as diverged.
+ *
+ * The exception is a later acknowledgement with SACK blocks, which shows that the client has more gaps. The servers would
+ * retransmit only these gaps. Each filled gap would restart the comparison and discard the held retransmissions, so each would
+ * cost a timeout. The data plane therefore reneges: it does not restart the comparison, so its acknowledgements to the servers
+ * stop before the SACKed bytes (proof_limit). The servers then forget the previous gateway's SACK blocks and retransmit
+ * everything in order (RFC 2018, 8). */
 INLINE void record_client_ack(struct conn *c, const struct step *s, bool is_first)
 {
 	struct proof *proof = &c->proof;
@@ -507,17 +526,19 @@ INLINE void record_client_ack(struct conn *c, const struct step *s, bool is_firs
 	if (!is_first && !seq_after(data_acked(c), stream_at(c, visible_leg(c))->contiguous_end))
 		return;
 	skip_to_client(c, s);
-	bool had_unproven = has_gate_opened(c) && !proof->is_protected; /* before this acknowledgement */
+	bool had_unproven = has_gate_opened(c) && !proof->is_protected; /* as of the previous step */
 
 	if (had_unproven || c->gate.is_open_elsewhere || !seems_equal(c))
 		give_up(c, s, PROOF_DIVERGED);
 }
 
-/* doubt_alignment runs after a takeover if this gateway may have missed the last verdicts on a stateful connection. The servers'
- * bytes were equal apart from masked text, or the backup would be recorded as diverged. But the backup's numbers may need a
- * shift, and masked text may be in flight. The backup may therefore replace the primary only after it has matched at least one
- * more byte. Without the primary's numbers the client's position is unknown, so the failover barrier is put out of the client's
- * reach. */
+/* doubt_alignment runs after a takeover if this gateway may have missed the last verdicts on a stateful connection. The
+ * servers' bytes were equal apart from masked text, or the backup would be recorded as diverged. But the backup's numbers may
+ * need a shift, and masked text may be in flight. A failover barrier one byte ahead therefore keeps the backup from replacing
+ * the primary until it has matched that byte.
+ *
+ * If the primary is already gone, nothing can be compared. The barrier is then put so far ahead that the client never reaches
+ * it. */
 INLINE void doubt_alignment(struct conn *c)
 {
 	bool can_compare = has_two_legs(c) && !has_reset(primary_leg(c));
@@ -526,20 +547,24 @@ INLINE void doubt_alignment(struct conn *c)
 	c->proof.has_failover_barrier = 1;
 }
 
+/* ---- after each step ---- */
+
 /* is_far_behind reports whether `equal_to` is so far behind that comparisons of sequence numbers would soon wrap around. */
 INLINE bool is_far_behind(const struct conn *c) { return seq_after(c->sent.end, c->proof.equal_to + FAR); }
 
-/* keep_equal_to_near moves `equal_to` along with a shadow leg that never reaches `digested_to`, so that it does not fall far
- * behind. That proves nothing: the skipped bytes stay in the balance, and `equal_to` stays so far before `digested_to` that no
- * verdict can bridge the distance. */
+/* keep_equal_to_near prevents `equal_to` from wrapping around in a long download whose shadow leg is always behind. Such a leg
+ * never reaches `digested_to`, so the digests are never compared, and `equal_to` would stand still until is_far_behind() gave
+ * the leg up. This function moves `equal_to` along behind the shadow leg. It does not declare the skipped bytes equal: they
+ * stay in the balance, and `equal_to` stays so far before `digested_to` that no verdict can bridge the distance. */
 INLINE void keep_equal_to_near(struct conn *c)
 {
 	if (is_proving(c) && seems_equal(c) && seq_after(common_contiguous_end(c), c->proof.equal_to + FAR / 4))
 		c->proof.equal_to = common_contiguous_end(c) - FAR / 8;
 }
 
-/* record_unproven_time updates equal_at. A shadow leg that is always behind never makes the connection protected, so the data
- * plane samples the position of the client's stream and notes when the proof reaches it. */
+/* record_unproven_time updates `equal_at`, from which the status shows how long the oldest unproven byte has waited. The data
+ * plane has no time for each byte. It therefore remembers one position of the client's stream, the sample, and the time when
+ * it was delivered. When the proof reaches the sample, that time becomes `equal_at`, and a new sample is taken. */
 INLINE void record_unproven_time(struct conn *c, const struct step *s)
 {
 	struct proof *proof = &c->proof;

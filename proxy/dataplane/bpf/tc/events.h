@@ -268,7 +268,7 @@ __noinline int send_tap_chunk(struct __sk_buff *skb, const struct workspace *w, 
 }
 
 /* has_room_for_tap reports whether a tap may enter the ring buffer. A connection whose tap is dropped loses its protection, so
- * each connection has a quota within that of its client (H11 in docs/design/comparison.md). */
+ * each connection has a quota within that of its client (H11 in proxy/streams/join/resume). */
 static __always_inline bool has_room_for_tap(const struct workspace *w, const struct entry *e, __u64 unread)
 {
 	__u32 bytes = sizeof(struct tap) + w->step.effects.tap.len;

@@ -1,5 +1,5 @@
 /* SPDX-License-Identifier: GPL-2.0-only OR BSD-2-Clause */
-/* With `serialize: true`, both servers receive the requests of all clients in the same order (docs/design/comparison.md).
+/* With `serialize: true`, both servers receive the requests of all clients in the same order (proxy/streams/order).
  *
  * Each service has a token, and only the connection that holds it may send new data to the servers. The data plane diverts the
  * packets of other connections to the daemon and records in the token how far the servers have progressed with the holder's

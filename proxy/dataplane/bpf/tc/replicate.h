@@ -103,7 +103,7 @@ __noinline int recover_if_outdated(struct workspace *w, struct entry *e)
 
 /* needs_confirmation reports whether another gateway may rely on its record of a connection. The daemon promises the standbys
  * that no gate opens without their confirmation (the sync promise) and keeps renewing that promise. A standby whose sync promise
- * has expired distrusts its records (docs/design/cluster.md), so a dead daemon or standby never delays a client for long. A
+ * has expired distrusts its records (cluster/insync), so a dead daemon or standby never delays a client for long. A
  * gateway that only forwards stray packets of another gateway's connection gets no confirmation. The worker's connections die
  * with this gateway. */
 static __always_inline bool needs_confirmation(const struct globals *set, const struct entry *e)

@@ -10,13 +10,24 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
+// This file chooses the server for one connection's new leg. Package join describes what the connection needs in a LegChange, and
+// then uses the connection's ServerChoice in these steps:
+//
+//  1. Candidates lists the servers that the connection may try.
+//  2. Choose picks one of them, without assigning the connection to it yet.
+//  3. BeginLogin starts the join at that server. If the server has too many logins in progress, QueueAt makes the connection
+//     wait, and the steps repeat when it is woken. Stay ends the search if an HTTP connection keeps its current server.
+//
+// A connection can wait in two queues: in a server's queue for its turn to log in, and in the MaxconnQueue while all its
+// candidates are at their maxconn.
+
 // LegChange describes how a connection's legs must change. The zero value means no change.
 type LegChange struct {
-	Servers  []*Server // candidates for the new leg; may be empty although IsWanted is set
-	IsWanted bool
-	Replaces bool // the new leg replaces the connection's only leg
-	Leaves   bool // a live leg must be dropped first
-	Leg      int  // index of the leg to drop
+	Servers  []*Server // candidates for the new leg
+	IsWanted bool      // the connection needs a new leg, even if there is no candidate now
+	Replaces bool      // the new leg replaces the connection's only leg
+	Leaves   bool      // a live leg must be dropped first
+	Leg      int       // index of the leg to drop
 
 	// HTTP with one leg:
 	Repeats    bool // the new server must retry the open requests
@@ -52,7 +63,8 @@ func NewServerChoice(c *follow.Conn, s *Service) *ServerChoice {
 	return &ServerChoice{conn: c, service: s}
 }
 
-// BeginAnew resets the connection's backoff and its NoRetry list, and removes it from the server's queue.
+// BeginAnew forgets the connection's failed joins, so that it may try every server again at once. It also removes the connection
+// from its server's login queue.
 func (c *ServerChoice) BeginAnew() {
 	c.Retry = Backoff{}
 	c.LeaveQueue()
@@ -96,17 +108,20 @@ func (c *ServerChoice) IsRefusedEverywhere(n LegChange) bool {
 	return len(n.Servers) == 0 && len(c.Retry.NoRetry) > 0
 }
 
-// RecordDrain makes a connection at a drained server try another server for its next request, even if no server is known to
-// have the right TCP options. If the attempt fails, the connection keeps its leg.
+// RecordDrain marks a connection for rebalancing if its server is drained and there is another candidate. The connection then
+// tries that candidate at its next request, even if the candidate is not known to have the right TCP options. If the attempt
+// fails, the connection keeps its leg.
 func (c *ServerChoice) RecordDrain(st *conn.StreamState) {
 	if c.service.StateOf(st.PrimaryLeg().Server) == conn.ServerDrained && len(c.Candidates(st)) > 0 {
 		c.MustRebalance = true
 	}
 }
 
-// Choose returns the server for a join, or nil if the eligible servers are at their maxconn. Within the best tier of servers,
-// it prefers those without recently failed joins, then the server in whose queue the connection waited, and then follows the
-// balancing method.
+// Choose returns the server for a join, or nil if the eligible servers are at their maxconn. n.Servers must not be empty.
+//
+// It considers only the servers that share the load with the best-ranked server, so a reserve server is not used merely because
+// the regular servers are full. Among these, it prefers a server without recently failed joins, then the server in whose queue
+// the connection has waited, and then follows the balancing method. The connections in a server's queue count as its load.
 func (c *ServerChoice) Choose(now time.Time, st *conn.StreamState, n LegChange) *Server {
 	s := c.service
 	if hasNoChoice := s.Config.Stateful || st.HasLegAt(n.Servers[0].ID); hasNoChoice {
@@ -159,8 +174,8 @@ func (c *ServerChoice) advanceRoundRobin(n LegChange, at *Server) {
 	}
 }
 
-// Stay ends a rebalancing without a move. own is the connection's current server if that was chosen again, or nil if all
-// servers are full.
+// Stay ends a rebalancing after which the connection keeps its server. own is that server if Choose picked it again, which uses
+// up its turn in the round robin. own is nil if the connection stays only because all servers are full.
 func (c *ServerChoice) Stay(n LegChange, own *Server) {
 	c.MustRebalance = false
 	if own != nil {

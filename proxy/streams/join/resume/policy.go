@@ -12,7 +12,7 @@ import (
 
 // This file decides when an HTTP connection with one leg changes its server. The gateway connects to a server only when a
 // request is waiting. Health checks decide where new requests go, but a failed check alone does not move a request in flight
-// (probe.go). docs/design/comparison.md lists the rules H1 to H11.
+// (probe.go). The package comment lists the rules H1 to H11.
 
 // holdPause is how long requests pass freely after a hold has timed out, as happens when a client keeps pipelining.
 const holdPause = time.Second

@@ -8,7 +8,7 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// This file decides whether another server may retry a connection's open requests. docs/design/comparison.md lists the rules.
+// This file decides whether another server may retry a connection's open requests. The package comment lists the rules.
 
 // Reasons why a response cannot be resumed, in addition to those of package session. Each lasts only until the response ends.
 const (

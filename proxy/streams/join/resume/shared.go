@@ -1,10 +1,3 @@
-// Package resume implements the joiner's rules for HTTP, whose requests can be retried on another server. It has three main types:
-//   - OpenRequests decides whether and when a connection's open requests may be retried.
-//   - CatchUp checks that the new server reproduces what the client already has.
-//   - Policy decides when a connection with one leg leaves its server, and how long it stays without a server.
-//
-// Package join calls these types, connects to the new server and switches the leg on. Its documentation explains the terms, and
-// its lock guards all state here. Labels such as R3 and H1 name the rules in docs/design/comparison.md.
 package resume
 
 import (

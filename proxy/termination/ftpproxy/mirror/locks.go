@@ -12,6 +12,46 @@ import (
 // This file chooses the locks that a write takes. One file can have several paths: each user may have a different root, a
 // directory may be a link, and a server may ignore case. Most locks are therefore named after a single path element, regardless
 // of where in the path it appears.
+//
+// The gateway does not know the servers' file systems. Only the same path of the same user is certainly the same file, and the
+// locks "path" and "file" are named after both. /backup.tar of two accounts is usually two files, but may be one file, which the
+// other five kinds cover. Writes without a common element never wait for each other.
+//
+//	kind      exclusive for                    shared by                      wait       prevents
+//
+//	path      an upload while its client       -                              unlimited  two uploads that each server mixes
+//	          sends data; MKD, RMD; a rename                                             in its own way
+//	          or copy, for its source
+//
+//	file      a deletion, rename, copy or      an upload after its last byte  unlimited  a deletion that hits the old file at
+//	          change of mode                                                             one server, and the new at the other
+//
+//	upload    an upload of that name           -                              a second   the same as "path"
+//
+//	transfer  -                                the uploads of that name       -          nothing; it shows other writes that
+//	                                                                                     an upload is in flight
+//
+//	name      a deletion, rename, copy or      its uploads, while the         a second   the same as "file"
+//	          change of mode                   servers open or close the
+//	                                           file; a copy or SITE MKDIR
+//	                                           below a folder of that name
+//
+//	tree      a copy from or to that name      all writes below a folder of   a second   the copy of a folder that is changing
+//	                                           that name
+//
+//	entry     each write of that name but an   its uploads, and all writes    see below  different replies, as when "MKD d"
+//	          upload                           below a folder of that name               meets "STOR d/f"
+//
+// A write that has waited a second in vain continues without the lock, and compares its files afterwards ("Writes that overlap"
+// in the package comment).
+//
+// An upload does not hold its name while data flows. A deletion or rename in that time has the same effect at both servers,
+// because they continue writing to the open file. So a camera renames its picture.tmp at once, while other cameras are uploading
+// theirs.
+//
+// The locks of the kind "entry" are the order locks. Their holder releases them early if no server has replied after a second.
+// Otherwise any user could stall a folder, by a command that the servers are slow to refuse. If another write then overtakes a
+// slow command at one server and gets a different reply there, the backup becomes stale.
 
 // mostNames limits the number of distinct names in a write's paths, because each lock slows down the kernel's search for all
 // other locks.

@@ -1,8 +1,3 @@
-// Package mirror implements the rules that keep the files of several FTP servers identical: all servers execute each write in
-// the same order, and the client receives its reply only when each server has given the same reply or is stale.
-//
-// The package is pure: it has no goroutine, socket or clock. A Write emits one Step at a time, and continues with the
-// StepResult of that step. A Download decides what a client receives after a failover. docs/design/servers.md describes the rules.
 package mirror
 
 import (

@@ -1,12 +1,3 @@
-// Package tee implements the rules for one SSH channel that runs on two servers. Both servers receive the client's input, and
-// the client receives the primary's output. The tee queues no output: it reads the backup's output only up to the primary's
-// position, and compares keyed checksums. A leg is the channel on one server.
-//
-// The tee never sends an EOF that the client has not sent, because a program would treat its truncated input as complete. The
-// client therefore waits for a slow program, and the tee drops only a server that has stopped answering.
-//
-// The package is pure: it has no goroutine, socket or clock. The caller reports events, calls Advance, and then asks what to do.
-// docs/design/servers.md describes the rules.
 package tee
 
 import (

@@ -1,0 +1,47 @@
+// Package role decides when a gateway serves a shard, which is usually a whole virtual IP. Its StateMachine combines the election
+// (package election) with the lease that stateful services need (package lease). It also controls planned handovers, and the
+// lifetime of the address.
+//
+// The caller reports events through the StateMachine's methods and then calls Step until it returns nil. A StateMachine does no I/O
+// and reads no clock. Its times count from the host's boot, so Time.UnixNano is CLOCK_BOOTTIME, which the data plane reads
+// too.
+//
+// # When the lease is late
+//
+// Giving up a virtual IP is costly: it resets the TLS, SSH and FTP clients, and interrupts the stateless services at the same
+// address. Three rules keep a gateway from doing so merely because a disk, the network or a restart is slow (see whyStepDown).
+//
+// Renewing the lease never waits for a disk. Once a voter has the ballot on disk, it answers each renewal at once, and reports
+// which decisions it has stored so far. So a slow disk delays new decisions, but the lease does not expire.
+//
+// An expired lease only pauses the stateful services. The gateway keeps the address, and asks for the lease again with a new
+// ballot. It becomes standby only in two cases:
+//
+//   - The voters show that another gateway has been elected since. If it stayed active, the gateway would continue with old
+//     decisions and sequence numbers.
+//   - Five leases have passed. Without this limit the pause would never end, because no standby takes over while the address
+//     replies.
+//
+// Before a planned restart, the daemon gets a lease of five times `cluster.timing.lease`, and extends the address's lifetime to
+// match. That applies to a reload and to `systemctl restart`. The data plane keeps serving on this lease while no daemon runs. A
+// voter therefore stores the requested length before it grants it, and never shortens a grant. Otherwise a second gateway could
+// get the lease too early.
+//
+// # When the daemon dies
+//
+// With a lease, the data plane checks its expiry for every packet, and the address has a limited lifetime in the kernel. So a gateway
+// whose daemon has died first stops serving, and then stops replying at the virtual IP. The kernel can be up to two seconds late,
+// so takeover/guard removes the address 1.7 s after a crash, unless a new daemon has started. A standby then becomes a candidate:
+// it asks for the lease, and gets it, with the stored decisions, when the old lease has expired. Only then does the standby
+// increase the term. So a standby's false alarm cannot depose a healthy gateway, and of two gateways that start together, the
+// first to get the lease stays active.
+//
+// # An isolated gateway
+//
+// If a gateway without a daemon is cut off, a standby takes over, and two hosts would have the address when the network returns.
+// An address that always expired without the daemon would move at each crash of the daemon. So it gets a lifetime only when the
+// daemon notices that it is cut off (cluster/role/lifetime.go). If the daemon has died first, takeover/guard resolves the
+// conflict.
+//
+// docs/CLUSTER.md has the limits of both mechanisms.
+package role

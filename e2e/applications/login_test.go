@@ -26,7 +26,7 @@ var loginRows = []row{
 		use: "A user logs in with a key, and works in a shell with a terminal. The gateway has the host key, and both servers " +
 			"have the lines that `sttcp sshd-config` prints.",
 		note: "the gateway needs the host key; both servers execute every command",
-		limits: "The limits of [SSH termination](SSH.md#ssh-termination) apply. Administrators should use the servers' own " +
+		limits: "The limits of [SSH termination](SSH.md) apply. Administrators should use the servers' own " +
 			"addresses.",
 		config: "applications/ssh.yaml",
 		killed: survives, serviced: delaysDrain, gatewayLost: reconnect,

@@ -13,7 +13,7 @@ var webRows = []row{
 		name: "HTTP", server: "nginx", client: "Python's http.client",
 		use: "The client downloads files on one keep-alive connection. The server or the gateway is lost in the middle of a file.",
 		limits: "Both servers need the same files with the same times (`rsync -a`), because `Last-Modified` and `ETag` come " +
-			"from them. With nginx's `limit_rate`, a download pauses for a long time when it [resumes](HTTP.md#limits-of-resume) " +
+			"from them. With nginx's `limit_rate`, a download pauses for a long time when it [resumes](HTTP.md#limits) " +
 			"on the other server.",
 		config:   "applications/http.yaml",
 		settings: nginxSettings, settingsIn: "`nginx.conf`",

@@ -109,7 +109,7 @@ var daemonMistakes = map[string]mutate.Mutation{
 		File: "../../proxy/protocol/session/http.go", Old: "case f.requests.IsRepeatable():", New: "case true:",
 	},
 	"R3: the digests are not compared": {
-		File: "../../proxy/streams/join/resume/catchup.go", Old: "&& r.digest != r.goal", New: "&& false",
+		File: "../../proxy/streams/join/resume/catchup.go", Old: "&& u.digest != u.goal", New: "&& false",
 	},
 	"H1: an idle connection gets a leg": {
 		File: "../../proxy/streams/join/resume/policy.go", Old: "p.conn.CanJoinNow() && p.conn.HasHeldRequest()", New: "p.conn.CanJoinNow()",

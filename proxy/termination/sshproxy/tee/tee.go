@@ -73,7 +73,8 @@ type Config struct {
 	IsTunnel  bool // its ends are sockets, which have no exit status
 	// MayCloseAtEOF is set if the client may answer the EOF by closing the channel, although it wants the exit status.
 	MayCloseAtEOF bool
-	// HasTurns is set if a terminal's comparison restarts at each input, so that it can fail over after a difference.
+	// HasTurns is set if the backup of a terminal or shell gets input after a difference. A terminal's comparison then restarts at
+	// each input, so that it can still fail over.
 	HasTurns bool
 	LagLimit time.Duration
 }
@@ -155,7 +156,9 @@ func (t *Tee) SetTerminal() {
 
 // SetShell marks the channel as a shell, whose input consists of commands.
 func (t *Tee) SetShell() {
-	t.comparison = asDialogue
+	if !t.hasTurns {
+		t.comparison = asDialogue
+	}
 	for i := range t.legs {
 		for s := range Streams {
 			t.legs[i].outputs[s].keepsRecent = true

@@ -72,7 +72,6 @@ func (*fakePlane) NextChange() <-chan struct{}                   { return make(c
 func (*fakePlane) Snapshot(func([]byte) bool)                    {}
 func (*fakePlane) Sessions(func([]byte) bool)                    {}
 func (*fakePlane) LacksDisk() bool                               { return false }
-func (*fakePlane) SetCutOff(bool)                                {}
 func (*fakePlane) Eligibility() (election.Eligibility, []string) { return election.Eligible, nil }
 
 func (f *fakePlane) Activate(_ [][]byte, _ time.Duration, trust replica.TrustLevel) {

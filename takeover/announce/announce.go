@@ -11,12 +11,10 @@
 //
 //   - The data plane answers itself, and opens no connection. Otherwise, servers would see the probes, and the probes would count
 //     towards `maxconn`.
-//   - It answers before the host's firewall, and without a daemon. Otherwise, a service that admits only its clients, or a hung
-//     daemon, would look like a dead gateway.
+//   - It answers only if the host's firewall admits the probe like a client. Otherwise, a gateway whose firewall blocks all
+//     clients would keep the virtual IP.
 //   - Only the marked SYN-ACK counts. Otherwise, a firewall that rejects the probe, or a SYN proxy, would keep a dead gateway
 //     active forever.
-//   - It does not answer while its gateway is cut off, or after the host has lost the address. Otherwise, a gateway whose
-//     firewall drops everything would keep the virtual IP.
 //   - A shard with a lease gets no probes. Otherwise, a gateway that has lost the voters would keep the address for five leases.
 //     The lease already protects it from a false alarm.
 package announce

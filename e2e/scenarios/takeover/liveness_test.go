@@ -1,21 +1,25 @@
 package takeover
 
 import (
-	"context"
-	"errors"
-	"net/netip"
+	"fmt"
 	"testing"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"sttcp/e2e/harness/lab"
+	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/world"
-	"sttcp/takeover/announce"
 )
 
-// TestBlockedClusterPorts checks that a standby leaves the virtual IP alone while a firewall blocks the cluster's ports, and admits
-// only the client to the service. It must take over when the active gateway's firewall drops everything.
+// loadFirewall gives a gateway an input chain with these rules.
+func loadFirewall(w *world.World, g *rig.Gateway, rules string) {
+	w.Helper()
+	_, err := g.Host.Run(w.Ctx, "nft", "table inet f { chain c { type filter hook input priority 0; "+rules+" }; }")
+	w.Must(err)
+}
+
+// TestBlockedClusterPorts checks that a standby leaves the virtual IP alone while a firewall blocks only the cluster's ports.
 func TestBlockedClusterPorts(t *testing.T) {
 	t.Parallel()
 	w := world.NewDuo(t, false)
@@ -23,18 +27,13 @@ func TestBlockedClusterPorts(t *testing.T) {
 	w.WaitStates("s1 up, s2 up")
 	c := w.Dial(lab.VIP4, world.EchoPort)
 	w.Echoes(c)
-	run := func(command string, args ...string) {
-		_, err := active.Host.Run(w.Ctx, command, args...)
-		w.Must(err)
-	}
 	strays := func() uint64 {
 		st, err := active.Admin.Status(w.Ctx)
 		w.Must(err)
 		return st.Plane.Dropped["unknown"]
 	}
 	before := strays()
-	run("nft", "table inet f { chain c { type filter hook input priority 0; th dport 7946-7947 drop; th sport 7946-7947 drop; "+
-		"ip daddr "+lab.VIP4.String()+" ip saddr != "+world.LocalAddress(c).String()+" tcp flags syn / syn,ack drop; }; }")
+	loadFirewall(w, active, "th dport 7946-7947 drop; th sport 7946-7947 drop;")
 	w.Must(lab.Until(w.Ctx, "the standby's loss", func() error { return w.Logged("standby lost") }))
 	time.Sleep(3 * time.Second) // nothing must happen
 	w.Must(standby.Until(w.Ctx, "no takeover", world.IsActive(active.Host.Name)))
@@ -42,35 +41,29 @@ func TestBlockedClusterPorts(t *testing.T) {
 		t.Errorf("%d clients and %d stray packets are counted", accepted, strays()-before)
 	}
 	w.Echoes(c)
-
-	run("nft", "add rule inet f c iifname != lo drop")
-	w.Must(standby.Until(w.Ctx, "a takeover", world.IsActive(standby.Host.Name)))
 }
 
-// TestLivenessWithoutDaemon checks that a data plane without a daemon answers liveness probes only while its host has the address.
-func TestLivenessWithoutDaemon(t *testing.T) {
+// TestFirewallBlocksClients checks that a standby replaces a gateway whose firewall blocks both the cluster and new clients. That
+// gateway cannot be relied on to notice: its health checks may still pass, or its daemon may hang.
+func TestFirewallBlocksClients(t *testing.T) {
 	t.Parallel()
-	w := world.NewDuo(t, false)
-	active, standby := w.Roles()
-	w.WaitStates("s1 up, s2 up")
-	probe := func() error {
-		return standby.Host.Do(func() error {
-			ctx, cancel := context.WithTimeout(w.Ctx, 500*time.Millisecond)
-			defer cancel()
-			if !announce.IsServed(ctx, netip.AddrPortFrom(lab.VIP4, world.EchoPort)) {
-				return errors.New("no answer")
-			}
-			return nil
+	for name, fault := range map[string]func(w *world.World, active *rig.Gateway){
+		"servers pass": func(w *world.World, active *rig.Gateway) {
+			loadFirewall(w, active, fmt.Sprintf("iifname lo accept; tcp sport %d accept; meta l4proto {tcp, udp} drop;", world.EchoPort))
+		},
+		"daemon hangs": func(w *world.World, active *rig.Gateway) {
+			w.Must(active.Signal(unix.SIGSTOP))
+			w.Cleanup(func() { w.Must(active.Signal(unix.SIGCONT)) })
+			loadFirewall(w, active, "iifname != lo drop;")
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			w := world.NewDuo(t, false)
+			active, standby := w.Roles()
+			w.WaitStates("s1 up, s2 up")
+			fault(w, active)
+			w.Must(standby.Until(w.Ctx, "a takeover", world.IsActive(standby.Host.Name)))
 		})
 	}
-	w.Must(standby.Signal(unix.SIGSTOP))
-	w.Must(active.Signal(unix.SIGKILL))
-	time.Sleep(2 * time.Second) // the daemon's last heartbeat expires
-	w.Must(lab.Until(w.Ctx, "an answer", probe))
-	_, err := active.Host.Run(w.Ctx, "ip", "addr", "flush", "to", lab.VIP4.String())
-	w.Must(err)
-	if probe() == nil {
-		t.Error("a host without the address has answered")
-	}
-	w.Must(standby.Signal(unix.SIGCONT))
 }

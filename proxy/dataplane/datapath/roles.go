@@ -95,10 +95,3 @@ func (r *ShardRoles) IsPaused(serviceShard conn.ServiceShard) bool {
 func (r *ShardRoles) DeferClients(serviceShard conn.ServiceShard, until uint64) {
 	atomic.StoreUint64(&r.table.globals.Leaving[serviceShard], until)
 }
-
-// SetCutOff stops or resumes the answers to liveness probes, see announce.IsServed.
-func (r *ShardRoles) SetCutOff(serviceShard conn.ServiceShard, isCutOff bool) {
-	if published := &r.table.globals.CutOff[serviceShard]; *published != conn.Flag(isCutOff) { // all CPUs read this memory
-		*published = conn.Flag(isCutOff)
-	}
-}

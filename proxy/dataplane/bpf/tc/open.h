@@ -12,6 +12,7 @@
 #include "termination.h"
 #include "ends.h"
 #include "header.h"
+#include "liveness.h"
 #include "replicate.h"
 #include "shard.h"
 #include "slots.h"
@@ -330,15 +331,6 @@ static __always_inline struct entry *open_connection(struct __sk_buff *skb, stru
 
 /* ---- packets without a connection ---- */
 
-/* reply_to_sender makes plane() send w->step.out[CLIENT] to the sender of a packet without a connection. The eBPF stack has no
- * room for another call here. */
-static __always_inline void reply_to_sender(struct workspace *w)
-{
-	w->to[CLIENT].to = tuple_reverse(&w->packet.tuple);
-	w->to[CLIENT].hop = (struct hop){.ifindex = w->offer.ifindex, .until = w->now};
-	w->rejected = 1;
-}
-
 /* reject builds the reply to a packet without a connection, as a host does (RFC 9293, 3.10.7.1). */
 static __always_inline int reject(struct workspace *w, const struct globals *set)
 {
@@ -638,6 +630,10 @@ static __noinline struct entry *new_connection(struct __sk_buff *skb, struct wor
 		service = admitted_service(skb, w, set, action);
 	if (!service)
 		return 0;
+	if (is_liveness_probe(&w->step.in)) {
+		answer_liveness_probe(w);
+		return 0;
+	}
 	w->refusal = pick_legs(w, service, set);
 	e = w->refusal ? 0 : open_connection(skb, w, service, set);
 	if (!e) {

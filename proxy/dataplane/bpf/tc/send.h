@@ -412,4 +412,13 @@ static __always_inline int send_all(struct __sk_buff *skb, struct workspace *w)
 	return action;
 }
 
+/* reply_to_sender makes plane() send w->step.out[CLIENT] to the sender of a packet without a connection. The eBPF stack has no
+ * room for another call here. */
+static __always_inline void reply_to_sender(struct workspace *w)
+{
+	w->to[CLIENT].to = tuple_reverse(&w->packet.tuple);
+	w->to[CLIENT].hop = (struct hop){.ifindex = w->offer.ifindex, .until = w->now};
+	w->rejected = 1;
+}
+
 #endif

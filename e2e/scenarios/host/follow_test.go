@@ -155,6 +155,26 @@ func TestLegsLeaveFromTheRoutesSource(t *testing.T) {
 	w.WaitLegs(older, "s1", "s2")
 }
 
+// TestFloatingAddressIsNoSource adds an IPv6 address as keepalived does with a prefix of 64 bits. The kernel then prefers it as the
+// source, but a client at the host's own address must keep its connection when it leaves.
+func TestFloatingAddressIsNoSource(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	g1 := w.Lab.Host("g1")
+	w.Serve(world.TestServer(world.EchoPort))
+	w.MustStart(rig.Config{AtHost: true, Services: []rig.Service{{Name: "svc", Ports: fmt.Sprint(world.EchoPort), IPv6: true}}})
+	w.Must(g1.IP("address add %v/64 dev eth0 nodad", lab.VIP6))
+	waitServedAt(w, "svc", lab.VIP6)
+	c := w.Dial(g1.Addr6(), world.EchoPort)
+	w.Echoes(c)
+	sockets, err := w.Lab.Host("s1").Run(w.Ctx, "ss", "-Htn", "state", "established", "dst", fmt.Sprintf("[%v]", lab.VIP6))
+	if err != nil || sockets != "" {
+		t.Fatalf("legs come from the floating address: %s (%v)", sockets, err)
+	}
+	w.Must(g1.IP("address del %v/64 dev eth0", lab.VIP6))
+	w.Echoes(c)
+}
+
 // TestListenAtOneIPVersion checks `listen: 0.0.0.0` and `listen: "::"`, also at addresses that come later.
 func TestListenAtOneIPVersion(t *testing.T) {
 	t.Parallel()

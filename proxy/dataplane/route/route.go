@@ -106,7 +106,7 @@ func (t *Table) add(vip *configs.VirtualIP, server netip.Addr, host hostView, pr
 		return
 	}
 	if _, isKnown := t.routes[server]; !isKnown {
-		found, err := host.routeTo(server)
+		found, err := host.routeTo(server, prev.routes[server].source)
 		if err != nil {
 			found = prev.routes[server]
 			if !host.has(found.source) { // health checks could not bind to it, and so would never find the server down
@@ -139,8 +139,8 @@ func (h hostView) has(address netip.Addr) bool {
 	return slices.ContainsFunc(h.addrs, func(a netlink.Addr) bool { return prefixOf(a.IPNet).Addr() == address })
 }
 
-// routeTo asks the kernel for the route to a server.
-func (h hostView) routeTo(server netip.Addr) (r route, err error) {
+// routeTo asks the kernel for the route to a server. previousSource is the source of the previous result, if any.
+func (h hostView) routeTo(server, previousSource netip.Addr) (r route, err error) {
 	routes, err := h.kernel.RouteGet(server.AsSlice())
 	if err != nil {
 		return r, err
@@ -158,7 +158,7 @@ func (h hostView) routeTo(server netip.Addr) (r route, err error) {
 	if link.Attrs().Flags&net.FlagLoopback == 0 {
 		r.mtu = lowerLimit(link.Attrs().MTU, ownMTU(routes[0], server))
 	}
-	r.source = h.sourceOf(routes[0])
+	r.source = h.sourceOf(routes[0], previousSource)
 	if hasRouter := len(routes[0].Gw) > 0 || routes[0].Via != nil; hasRouter {
 		own, _ := netip.AddrFromSlice(routes[0].Src)
 		r.address = own.Unmap()
@@ -173,22 +173,28 @@ func (h hostView) routeTo(server netip.Addr) (r route, err error) {
 	return r, nil
 }
 
-// sourceOf returns the source that the kernel gives to a program's connection on a route. It replaces a temporary IPv6 address by a
-// permanent one of that network, because the kernel removes a temporary address even if connections use it.
-func (h hostView) sourceOf(r netlink.Route) netip.Addr {
+// sourceOf returns the source that the kernel gives to a program's connection on a route. Within an IPv6 network, the kernel prefers
+// addresses that are likely to leave under open connections: a temporary address, or the newest, such as keepalived's. So there the
+// source is a permanent address, if possible the previous source.
+func (h hostView) sourceOf(r netlink.Route, previous netip.Addr) netip.Addr {
 	chosen, _ := netip.AddrFromSlice(r.Src)
-	chosen = chosen.Unmap()
-	isTemporary := func(a netlink.Addr) bool { return a.IP.Equal(r.Src) && a.Flags&unix.IFA_F_TEMPORARY != 0 }
-	if chosen.Is4() || !slices.ContainsFunc(h.addrs, isTemporary) {
+	if chosen = chosen.Unmap(); chosen.Is4() {
 		return chosen
 	}
 	const unfit = unix.IFA_F_TEMPORARY | unix.IFA_F_DEPRECATED | unix.IFA_F_TENTATIVE
+	var permanent []netip.Addr
 	for _, a := range h.addrs {
 		if network := prefixOf(a.IPNet); a.Flags&unfit == 0 && network.Contains(chosen) {
-			return network.Addr()
+			permanent = append(permanent, network.Addr())
 		}
 	}
-	return chosen
+	switch {
+	case slices.Contains(permanent, previous):
+		return previous
+	case len(permanent) == 0 || slices.Contains(permanent, chosen):
+		return chosen
+	}
+	return permanent[0]
 }
 
 // Source returns the source address of packets from the data plane to a server, for `source: vip`. It is the first of these

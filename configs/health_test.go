@@ -34,14 +34,14 @@ func TestTimeoutsOfChecks(t *testing.T) {
 		"health: {interval: 3s}":                        "200ms of 200ms",
 		"health: {connect_timeout: 1s}":                 "1s of 1s",
 		"health: {send: a}":                             "200ms of 200ms",
-		"health: {send: a, expect: b}":                  "200ms of 2s",
+		"health: {send: a, expect: b}":                  "250ms of 2s",
 		"health: {expect: b, interval: 10ms}":           "200ms of 2s",
 		"health: {expect: b, interval: 5s}":             "2s of 2s",
 		"health: {expect: b, timeout: 1s}":              "1s of 1s",
 		"health: {expect: b, connect_timeout: 1s}":      "1s of 2s",
-		"health: {tls: {verify: none}}":                 "200ms of 2s",
+		"health: {tls: {verify: none}}":                 "250ms of 2s",
 		"health: {timeout: 5s, connect_timeout: 100ms}": "100ms of 5s",
-		"protocol: redis":                               "200ms of 2s",
+		"protocol: redis":                               "250ms of 2s",
 		"stateful: true":                                "1.2s of 1.2s",
 		"stateful: true\n        protocol: redis":       "1.2s of 10s",
 		"stateful: true\n        health: {timeout: 5s}": "1.2s of 5s",
@@ -54,6 +54,20 @@ func TestTimeoutsOfChecks(t *testing.T) {
 	}
 }
 
+// TestIntervalOfChecks checks that a program gets fewer than inetd's 256 connections a minute, unless the file asks for more.
+func TestIntervalOfChecks(t *testing.T) {
+	for keys, want := range map[string]string{
+		"protocol: tcp":                        "TCP handshake every 200ms",
+		"protocol: http":                       "HTTP OPTIONS / every 2s, TCP handshake every 200ms",
+		"protocol: redis":                      "request and response every 250ms",
+		"health: {expect: b}":                  "greeting every 250ms",
+		"health: {send: a}":                    "request and response every 250ms",
+		"health: {expect: b, interval: 100ms}": "greeting every 100ms",
+	} {
+		equal(t, keys, service(t, keys).Health.Describe(), want)
+	}
+}
+
 func TestIdleForEver(t *testing.T) {
 	equal(t, "0", service(t, "idle_timeout: 0").IdleTimeout, time.Duration(0))
 	equal(t, "0s", service(t, "idle_timeout: 0s").IdleTimeout, time.Duration(0))
@@ -62,7 +76,7 @@ func TestIdleForEver(t *testing.T) {
 func TestHTTPCheck(t *testing.T) {
 	h := service(t, "protocol: redis", "health: {http: {}}").Health
 	equal(t, "defaults, without the profile's check", h, Health{
-		Interval: 200 * time.Millisecond, Timeout: 2 * time.Second, ConnectTimeout: 200 * time.Millisecond, Rise: 2, Fall: 2, Watch: true,
+		Interval: 250 * time.Millisecond, Timeout: 2 * time.Second, ConnectTimeout: 250 * time.Millisecond, Rise: 2, Fall: 2, Watch: true,
 		HTTP: &HTTPCheck{Method: "OPTIONS", Path: "/", Status: "200-399"},
 	})
 	statusCodes := service(t, "health: {http: {status: '200-204, 401'}}").Health.HTTP.Status

@@ -438,7 +438,7 @@ virtual_ips:  # (none)
 
           # The time between two health checks, like `inter` in HAProxy. Unless you write this key or the service is stateful, the
           # default check of `protocol: http` sends its request only every 2 s, and makes plain TCP handshakes in between.
-          # Default: `200ms`; `1s` for the check of `protocol: ftp`
+          # Default: `200ms` for a TCP handshake, and `250ms` for a check that the server's program sees; `1s` for the check of `protocol: ftp`
           # Example: health: {interval: 2s}
           interval: 200ms  # (default)
 

@@ -2,8 +2,10 @@ package health
 
 import (
 	"context"
+	"io"
 	"net"
 	"net/netip"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -98,4 +100,20 @@ func TestHungServerIsDownUntilItReacts(t *testing.T) {
 	}
 	close(f.resume)
 	f.await(t, "")
+}
+
+// A server that expects a PROXY header logs an error for each connection without one.
+func TestQuestionHasProxyHeader(t *testing.T) {
+	f := newHangFixture(t)
+	f.service.Config.ProxyProtocol = configs.ProxyV1
+	received := make(chan string, 10)
+	addr, _ := serve(t, "127.0.0.1:0", func(c net.Conn) {
+		text, _ := io.ReadAll(c) // after an error, the text is incomplete
+		received <- string(text)
+	})
+	f.service.Servers[0].Port = addr.Port()
+	f.newMonitor().Hangs.ask(t.Context(), 0)
+	if text := <-received; !strings.HasPrefix(text, "PROXY TCP4 ") {
+		t.Errorf("the server has received %q", text)
+	}
 }

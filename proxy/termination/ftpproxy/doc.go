@@ -24,8 +24,8 @@
 //
 // A silent server is tested by a new connection (hang.go).
 //
-// A data connection resumes the server's TLS session only if the client's data connection has resumed the gateway's session. A
-// full handshake on a data connection gives no valid ticket, so only the owner of the control connection can ever resume. Without
+// A data connection resumes the server's TLS session only if the client's data connection has resumed the gateway's session.
+// Only the owner of the control connection can do that (tickets.go). Without
 // `tls.servers`, the worker itself refuses a data connection that has not resumed. crypto/tls resumes only by tickets. So with
 // `tls.legacy_algorithms`, each data connection of a client that accepts no tickets counts as resumed.
 //

@@ -141,12 +141,12 @@ func (s *session) openData(r *transferRequest) *dataConn {
 	data := newDataConn(r.ctx, socket)
 	context.AfterFunc(r.waiting, data.recordOrphaned)
 	if s.isPrivate {
-		data.encrypt(tls.Server, s.forData())
+		data.encrypt(tls.Server, s.tls)
 		if data.tls.HandshakeContext(opening) != nil {
 			data.reset()
 			return nil
 		}
-		r.lacksSession = !data.tls.ConnectionState().DidResume && !s.needsNoResumption
+		r.lacksSession = !data.tls.ConnectionState().DidResume && s.needsResumption()
 	}
 	if r.lacksSession && !s.encryptsForServers() { // otherwise the servers decide; see encryptData
 		data.reset()

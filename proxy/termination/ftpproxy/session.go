@@ -34,12 +34,12 @@ type session struct {
 	client    *controlConn[wire.Command]
 	queued    []wire.Command // commands that arrived during a transfer
 	clientErr error          // the error that ended the client's command stream, or nil
-	tls       *tls.Config    // nil while the control connection is not encrypted
+	tls       *tls.Config    // for data connections; nil while the control connection is not encrypted
 	dismissal chan time.Duration
 	quiet     time.Duration // during a handover drain: the idle time after which the session ends
 
-	isDowngraded      bool // the client has asked for TLS and the server has agreed, but the gateway has no certificate
-	needsNoResumption bool // the client cannot resume its TLS session here, and tls.legacy_algorithms admits it anyway
+	isDowngraded bool // the client has asked for TLS and the server has agreed, but the gateway has no certificate
+	cannotResume bool // the client could resume its TLS session only by a session ID; see tlsproxy.CanResume
 
 	order        []uint16 // the servers in the order of this session's preference; the first is the primary
 	legs         map[uint16]*leg

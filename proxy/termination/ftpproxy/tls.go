@@ -1,7 +1,6 @@
 package ftpproxy
 
 import (
-	"crypto/rand"
 	"crypto/tls"
 	"slices"
 
@@ -106,49 +105,39 @@ func (s *session) agreeToTLS(mechanism string) wire.Reply {
 	return reply
 }
 
-// startTLS performs the TLS handshake with the client. Each session has its own ticket key, so a data connection cannot resume
-// another client's TLS session.
+// startTLS performs the TLS handshake with the client.
 func (s *session) startTLS() error {
-	var key [32]byte
-	_, _ = rand.Read(key[:]) // it never fails
-	config := s.forClients.Clone()
-	config.SetSessionTicketKeys([][32]byte{key})
-	encrypted, hello, err := tlsproxy.Accept(s.ctx, s.owner, config)
+	tickets := newTicketIssuer(s.forClients)
+	encrypted, hello, err := tlsproxy.Accept(s.ctx, s.owner, tickets.forControl())
 	if err != nil {
 		return err
 	}
-	s.tls = config
-	s.needsNoResumption = s.keys.LegacyAlgorithms && !tlsproxy.CanResume(encrypted, hello)
+	s.tls = tickets.forData()
+	s.cannotResume = !tlsproxy.CanResume(encrypted, hello)
 	s.client = newControlConn(encrypted, (*wire.Reader).Command)
 	return nil
 }
 
-// forData returns the TLS configuration for the client's data connections. Only a connection that resumed the session receives
-// a valid ticket. Otherwise an attacker whom the server rejected could resume on the next attempt and pass for the client.
-func (s *session) forData() *tls.Config {
-	config := s.tls.Clone()
-	config.WrapSession = func(state tls.ConnectionState, ticket *tls.SessionState) ([]byte, error) {
-		if !state.DidResume {
-			return []byte("void"), nil // crypto/tls cannot omit the ticket at this point
-		}
-		return s.tls.EncryptTicket(state, ticket)
-	}
-	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		withALPN, err := s.tls.GetConfigForClient(hello)
-		if withALPN != nil {
-			withALPN = withALPN.Clone()
-			withALPN.WrapSession = config.WrapSession
-		}
-		return withALPN, err
-	}
-	return config
+// needsResumption reports whether the client's data connections must resume the TLS session of its control connection.
+func (s *session) needsResumption() bool {
+	return s.isPrivate && (!s.cannotResume || !s.keys.LegacyAlgorithms)
+}
+
+// isSureToBeRefused reports whether the gateway would refuse any data connection of this client. The transfer must then not
+// begin, because a server truncates an upload's file before the data connection's handshake.
+func (s *session) isSureToBeRefused() bool {
+	return s.needsResumption() && s.cannotResume && !s.encryptsForServers()
 }
 
 // refuseStranger returns the reply for a failed transfer whose data connection has not resumed the TLS session, and logs the remedy.
 // With tls.servers, the servers have decided, and their reply stands.
 func (s *session) refuseStranger(reply wire.Reply) wire.Reply {
+	remedy := "a client that never resumes, such as Python's ftplib, needs tls.servers and servers that permit it (docs/FTP.md)"
+	if s.cannotResume {
+		remedy = "tls.legacy_algorithms: true admits clients that resume only by a session ID, such as curl with TLS 1.2 (docs/FTP.md)"
+	}
 	s.warn("an FTP transfer is refused, because its data connection does not resume the TLS session", "client", s.realClient.From,
-		"remedy", "tls.legacy_algorithms: true admits clients that resume only by a session ID, such as curl with TLS 1.2 (docs/FTP.md)")
+		"remedy", remedy)
 	if s.encryptsForServers() || reply == wire.Lost {
 		return reply
 	}

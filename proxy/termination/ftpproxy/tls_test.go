@@ -46,6 +46,11 @@ func TestDataConnectionNeedsTheSession(t *testing.T) {
 				if c.takesTickets && u.fetch("226") != "secret" {
 					t.Error("the client itself does not get the file")
 				}
+				if servers == "plaintext" && !c.takesTickets && !c.isLegacy {
+					u.dial(1, u.passive())
+					u.talk("RETR f", "522") // the transfer does not even begin
+					return
+				}
 				u.tls = certificate.Client()
 				got, _ := io.ReadAll(u.begin("RETR f"))
 				if c.admitsStranger {
@@ -61,6 +66,34 @@ func TestDataConnectionNeedsTheSession(t *testing.T) {
 	}
 }
 
+// TestSessionsShareTickets imitates rclone, which has one cache of tickets for its parallel sessions. Another client's tickets
+// must stay useless, although it has the same address and user.
+func TestSessionsShareTickets(t *testing.T) {
+	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
+		t.Run(tls.VersionName(version), func(t *testing.T) {
+			b := newFixture(t)
+			b.handler.keys.ServerCAs = nil
+			b.logIn().store("secret")
+			newClient := func() *tls.Config {
+				config := certificate.Client()
+				config.MaxVersion, config.ClientSessionCache = version, tls.NewLRUClientSessionCache(1)
+				return config
+			}
+			shared := newClient()
+			first, second, stranger := b.logInWith(shared), b.logInWith(shared), b.logInWith(newClient())
+			for _, u := range []*user{first, second, first, stranger} {
+				if got := u.fetch("226"); got != "secret" {
+					t.Errorf("a session reads %q", got)
+				}
+			}
+			first.tls = stranger.tls
+			if got := first.fetch("522"); got == "secret" {
+				t.Error("another client's ticket has opened a data connection")
+			}
+		})
+	}
+}
+
 func TestStrangerCannotUpload(t *testing.T) {
 	b := newFixture(t)
 	b.handler.keys.ServerCAs = nil
@@ -71,14 +104,31 @@ func TestStrangerCannotUpload(t *testing.T) {
 	b.check("", 0, 1)
 }
 
-// logInWithTLS12 returns a session with encrypted data connections.
+// TestRefusalKeepsTheFile checks that a client which can never resume its session is refused before the servers truncate the file.
+func TestRefusalKeepsTheFile(t *testing.T) {
+	b := newFixture(t)
+	b.handler.keys.ServerCAs = nil
+	b.logIn().store("yesterday")
+	u := b.logInWithTLS12(false)
+	u.dial(1, u.passive())
+	u.talk("STOR f", "522", "NOOP", "200")
+	b.check("yesterday", 0, 1)
+}
+
+// logInWithTLS12 is like logInWith, for a client with TLS 1.2.
 func (f *fixture) logInWithTLS12(takesTickets bool) *user {
+	config := certificate.Client()
+	config.MaxVersion = tls.VersionTLS12
+	config.SessionTicketsDisabled = !takesTickets
+	config.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	return f.logInWith(config)
+}
+
+// logInWith returns a session with encrypted data connections, whose client has this configuration.
+func (f *fixture) logInWith(config *tls.Config) *user {
 	u := f.connect()
 	u.talk("", "220", "AUTH TLS", "234")
-	u.tls = certificate.Client()
-	u.tls.MaxVersion = tls.VersionTLS12
-	u.tls.SessionTicketsDisabled = !takesTickets
-	u.tls.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	u.tls = config
 	u.controlConn = newControlConn(tls.Client(u.Conn, u.tls), (*wire.Reader).Reply)
 	u.talk("USER alice", "331", "PASS sesame", "230", "PBSZ 0", "200", "PROT P", "200")
 	return u

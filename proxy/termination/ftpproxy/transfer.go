@@ -92,6 +92,10 @@ func (s *session) runTransfer(r *transferRequest) wire.Reply {
 	if !isListing(c) {
 		r.prefix, s.restart = s.restart, wire.Command{}
 	}
+	if s.isSureToBeRefused() {
+		r.lacksSession = true
+		return needsSession
+	}
 	defer s.listenDuring(r)()
 	if c.Kind() == wire.Upload {
 		return s.write(r)

@@ -25,6 +25,9 @@ func (a *Acceptor) FreezeGuesses() {
 	a.passwordLimiter.now = func() time.Time { return now }
 }
 
+// TolerateOutage sets how long a login with two legs waits for a server that is down.
+func (a *Acceptor) TolerateOutage(d time.Duration) { a.shortOutage = d }
+
 // GiveUpAtOnce makes a login fail when a server has turned it away twice.
 func (a *Acceptor) GiveUpAtOnce() { a.busyTimeout = 0 }
 

@@ -21,6 +21,8 @@ const (
 	refusalDelay = 5 * time.Second
 	// busyTimeout limits the wait for a server that turns logins away.
 	busyTimeout = 10 * time.Second
+	// shortOutage covers the first retransmission of a SYN.
+	shortOutage = 1200 * time.Millisecond
 )
 
 // legs contains the server connections of one login. They go through the login in lockstep.
@@ -54,7 +56,6 @@ func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 	service := s.acceptor.service
 	wanted := service.Legs()
 	hasEnough := func() bool { return s.replied() >= wanted }
-	mayGoOn := func() bool { return hasEnough() || s.awaitsOnlyAvoided() }
 	for candidates := service.Choose(s.realClient); len(candidates) > 0 && !hasEnough(); {
 		count := min(wanted-s.replied(), len(candidates))
 		for _, server := range candidates[:count] {
@@ -62,11 +63,11 @@ func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 		}
 		candidates = candidates[count:]
 		if len(candidates) > 0 {
-			s.await(ctx, service.LagLimit(), mayGoOn)
+			s.awaitUnlessDown(ctx, service.LagLimit(), hasEnough)
 		}
 	}
 	s.await(ctx, replyTimeout, s.hasReply)
-	s.await(ctx, service.LagLimit(), mayGoOn)
+	s.awaitUnlessDown(ctx, service.LagLimit(), hasEnough)
 	s.await(ctx, replyTimeout, func() bool { return hasEnough() || !slices.ContainsFunc(s.list, (*leg).isRetrying) })
 	isBusy = !hasEnough() && s.hasMetBusy
 	s.dropSilent(ctx)
@@ -74,14 +75,31 @@ func (s *legs) connect(ctx context.Context, user string) (isBusy bool) {
 	return isBusy
 }
 
-// awaitsOnlyAvoided reports whether all silent servers have gone down. Waiting for them would gain nothing, because a new login
-// would skip them, and the relay would close their legs. A stateful service does wait: a server that misses a command becomes stale,
-// so the server gets all of lag.limit to recover.
+// awaitUnlessDown is like await, but waits only for timeToRecover if all silent servers have gone down.
+func (s *legs) awaitUnlessDown(ctx context.Context, limit time.Duration, isEnough func() bool) {
+	first := s.acceptor.timeToRecover(limit)
+	s.await(ctx, first, isEnough)
+	s.await(ctx, limit-first, func() bool { return isEnough() || s.awaitsOnlyAvoided() })
+}
+
+// timeToRecover returns how long a login waits even for a server that is down. That depends on what the server would lose: with two
+// legs, a missed upload makes it stale, and in a stateful service any missed command does.
+func (a *Acceptor) timeToRecover(limit time.Duration) time.Duration {
+	switch {
+	case a.isStateful:
+		return limit
+	case a.service.Legs() > 1:
+		return min(limit, a.shortOutage)
+	}
+	return 0
+}
+
+// awaitsOnlyAvoided reports whether all silent servers have gone down, so that a new login would skip them.
 func (s *legs) awaitsOnlyAvoided() bool {
 	isWorthWaiting := func(l *leg) bool {
 		return l.reply.stepResult == pending && !termination.IsAvoided(s.acceptor.service, l.server.ID)
 	}
-	return !s.acceptor.isStateful && !slices.ContainsFunc(s.list, isWorthWaiting)
+	return !slices.ContainsFunc(s.list, isWorthWaiting)
 }
 
 func (l *leg) isRetrying() bool { return l.reply.stepResult == pending && l.wasTurnedAway.Load() }
@@ -107,7 +125,7 @@ func (s *legs) exchange(ctx context.Context, next authStep) {
 	if primary := s.reply().stepResult; next.isSecret && (primary == pending || primary == refused) {
 		timeout += refusalDelay
 	}
-	s.await(ctx, timeout, s.awaitsOnlyAvoided)
+	s.awaitUnlessDown(ctx, timeout, func() bool { return false })
 	s.dropSilent(ctx)
 }
 

@@ -157,6 +157,7 @@ func TestLoginLeavesServerThatGoesDown(t *testing.T) {
 		method     string // empty: the server pauses before the login
 		legs       int
 		isStateful bool
+		isShort    bool // the pause counts as a short outage
 		down       []uint16
 		want       string
 	}{
@@ -166,12 +167,19 @@ func TestLoginLeavesServerThatGoesDown(t *testing.T) {
 		"slow, but up":       {legs: 2, want: "s1 s2"},
 		"all servers fail":   {legs: 2, down: []uint16{0, 1}, want: "s1 s2"},
 		"the other one down": {legs: 1, down: []uint16{1}, want: "s1"},
+		"short, two legs":    {legs: 2, isShort: true, down: []uint16{0}, want: "s1 s2"},
+		"short, one leg":     {legs: 1, isShort: true, down: []uint16{0}, want: "s2"},
 		"stateful":           {legs: 2, isStateful: true, down: []uint16{0}, want: "s1 s2"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			b := newFixture(t, "s1", "s2")
 			b.startSSHD("", b.servers...)
-			g := b.startGateway(func(g *gateway) { g.legs, g.options.KeepsData = c.legs, c.isStateful })
+			g := b.startGateway(func(g *gateway) {
+				g.legs, g.options.KeepsData = c.legs, c.isStateful
+				if c.isShort {
+					g.prepare = func(a *login.Acceptor) { a.TolerateOutage(time.Minute) }
+				}
+			})
 			var outage sync.WaitGroup
 			defer outage.Wait()
 			pause := func() {

@@ -136,6 +136,9 @@ func (s *session) logIn(c wire.Command) wire.Reply {
 		s.isLoggedIn = true
 		s.owner.Admit(s.describe)
 		s.protectByDefault()
+		if s.tickets != nil {
+			s.tickets.recordLogin(s.realClient.From.Addr(), s.user)
+		}
 	}
 	return reply
 }

@@ -23,6 +23,7 @@ type Handler struct {
 
 	warnedAt  atomic.Pointer[time.Time]
 	idlePorts unusedPassivePorts
+	issuers   sync.Map // see ticketIssuer
 
 	probesMu sync.Mutex
 	probes   map[uint16]*greetingProbe // the latest probe of each server

@@ -35,6 +35,7 @@ type session struct {
 	queued    []wire.Command // commands that arrived during a transfer
 	clientErr error          // the error that ended the client's command stream, or nil
 	tls       *tls.Config    // for data connections; nil while the control connection is not encrypted
+	tickets   *ticketIssuer  // nil before the TLS handshake
 	dismissal chan time.Duration
 	quiet     time.Duration // during a handover drain: the idle time after which the session ends
 
@@ -91,6 +92,9 @@ func newSession(ctx context.Context, h *Handler, client termination.Client) *ses
 func (s *session) close() {
 	s.dropLegs()
 	s.closeDataPort()
+	if s.tickets != nil {
+		s.tickets.close()
+	}
 	if s.tls != nil && s.ctx.Err() == nil {
 		_ = s.client.Close() // it sends close_notify
 	}

@@ -107,12 +107,12 @@ func (s *session) agreeToTLS(mechanism string) wire.Reply {
 
 // startTLS performs the TLS handshake with the client.
 func (s *session) startTLS() error {
-	tickets := newTicketIssuer(s.forClients)
-	encrypted, hello, err := tlsproxy.Accept(s.ctx, s.owner, tickets.forControl())
+	s.tickets = newTicketIssuer(s.forClients, &s.issuers)
+	encrypted, hello, err := tlsproxy.Accept(s.ctx, s.owner, s.tickets.forControl())
 	if err != nil {
 		return err
 	}
-	s.tls = tickets.forData()
+	s.tls = s.tickets.forData()
 	s.cannotResume = !tlsproxy.CanResume(encrypted, hello)
 	s.client = newControlConn(encrypted, (*wire.Reader).Command)
 	return nil

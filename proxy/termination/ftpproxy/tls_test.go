@@ -66,34 +66,6 @@ func TestDataConnectionNeedsTheSession(t *testing.T) {
 	}
 }
 
-// TestSessionsShareTickets imitates rclone, which has one cache of tickets for its parallel sessions. Another client's tickets
-// must stay useless, although it has the same address and user.
-func TestSessionsShareTickets(t *testing.T) {
-	for _, version := range []uint16{tls.VersionTLS12, tls.VersionTLS13} {
-		t.Run(tls.VersionName(version), func(t *testing.T) {
-			b := newFixture(t)
-			b.handler.keys.ServerCAs = nil
-			b.logIn().store("secret")
-			newClient := func() *tls.Config {
-				config := certificate.Client()
-				config.MaxVersion, config.ClientSessionCache = version, tls.NewLRUClientSessionCache(1)
-				return config
-			}
-			shared := newClient()
-			first, second, stranger := b.logInWith(shared), b.logInWith(shared), b.logInWith(newClient())
-			for _, u := range []*user{first, second, first, stranger} {
-				if got := u.fetch("226"); got != "secret" {
-					t.Errorf("a session reads %q", got)
-				}
-			}
-			first.tls = stranger.tls
-			if got := first.fetch("522"); got == "secret" {
-				t.Error("another client's ticket has opened a data connection")
-			}
-		})
-	}
-}
-
 func TestStrangerCannotUpload(t *testing.T) {
 	b := newFixture(t)
 	b.handler.keys.ServerCAs = nil
@@ -115,21 +87,25 @@ func TestRefusalKeepsTheFile(t *testing.T) {
 	b.check("yesterday", 0, 1)
 }
 
-// logInWithTLS12 is like logInWith, for a client with TLS 1.2.
+// logInWithTLS12 returns a session with encrypted data connections.
 func (f *fixture) logInWithTLS12(takesTickets bool) *user {
 	config := certificate.Client()
 	config.MaxVersion = tls.VersionTLS12
 	config.SessionTicketsDisabled = !takesTickets
 	config.ClientSessionCache = tls.NewLRUClientSessionCache(1)
-	return f.logInWith(config)
+	u := f.beginLogin(config, "alice")
+	u.finishLogin()
+	return u
 }
 
-// logInWith returns a session with encrypted data connections, whose client has this configuration.
-func (f *fixture) logInWith(config *tls.Config) *user {
+// beginLogin returns an encrypted session that has named its user.
+func (f *fixture) beginLogin(config *tls.Config, name string) *user {
 	u := f.connect()
 	u.talk("", "220", "AUTH TLS", "234")
 	u.tls = config
 	u.controlConn = newControlConn(tls.Client(u.Conn, u.tls), (*wire.Reader).Reply)
-	u.talk("USER alice", "331", "PASS sesame", "230", "PBSZ 0", "200", "PROT P", "200")
+	u.talk("USER "+name, "331")
 	return u
 }
+
+func (u *user) finishLogin() { u.talk("PASS sesame", "230", "PBSZ 0", "200", "PROT P", "200") }

@@ -134,6 +134,21 @@ func TestTakeoverWithoutNames(t *testing.T) {
 	}
 }
 
+// TestProbedPorts checks that services which cannot answer a probe do not displace one that can.
+func TestProbedPorts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		e := newStandby(t, "g1", "g1", "g2")
+		e.cfg.Services = []configs.Service{{TLS: &configs.ServiceTLS{}}, {Protocol: configs.ProtocolFTP}, {}, {}}
+		e.cfg.Services[2].MaxRatePerClient.Count = 30
+		for i := range uint16(len(e.cfg.Services)) {
+			e.cfg.Services[i].Ports = []configs.PortRange{{First: 80 + i, Last: 80 + i}}
+		}
+		if got := e.probedPorts(); len(got) != 1 || got[0] != 83 {
+			t.Errorf("the probed ports are %v", got)
+		}
+	})
+}
+
 // TestServicePortIsSignOfLife blocks the link's port. An answer at a service's port must prevent the takeover, unless a lease guards
 // the virtual IP: its holder may have lost the voters, and must then be replaced quickly.
 func TestServicePortIsSignOfLife(t *testing.T) {

@@ -83,7 +83,8 @@ func hostNames(h *checkInput) (out []finding) {
 		case !s.Address.IsValid() && s.IsReplica && slices.ContainsFunc(s.service.Servers, usesSameName):
 			out = append(out, ok("%s is waiting for another address of %s", s, s.Host))
 		case !s.Address.IsValid():
-			out = append(out, fail("getent ahosts "+s.Host+" must list an address of the virtual IP's version that no other server has",
+			out = append(out, fail("getent ahosts "+s.Host+" must list an address of the virtual IP's version that no other server has; "+
+				"if it does, a search domain may fail, so write the full name with a dot at its end",
 				"%s: %s has no usable address", s, s.Host))
 		case s.HostName() != "":
 			out = append(out, ok("%s: %s has the address %s", s, s.Host, s.Address))

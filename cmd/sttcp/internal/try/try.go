@@ -211,18 +211,19 @@ func (r relay) Write(request []byte) (int, error) {
 	return len(request), nil
 }
 
-// writeToBackup sends a request to the backup, and records a doubt if the backup does not read it. A backup is not blamed while its
-// response waits for the proxy, because a slow client also blocks a healthy server that responds before it reads more.
+// writeToBackup sends a request to the backup, and records a doubt if the backup does not read it. A healthy server may respond before
+// it reads more, and a slow client prolongs that. So a backup is blamed only if no response has arrived or waited during the whole timeout.
 func (r relay) writeToBackup(request []byte) {
 	backup := r.legs[1]
 	for {
+		before, wasBlocked := receivedBy(backup)
 		_ = backup.SetWriteDeadline(time.Now().Add(linger)) // the write reports an error
 		n, err := backup.Write(request)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return
 		}
 		request = request[n:]
-		if !hasUnreadBytes(backup) {
+		if after, _ := receivedBy(backup); after == before && !wasBlocked {
 			r.locked(func(time.Time) {
 				r.trial.Doubt("The second server stopped reading a request that the first server had accepted.")
 			})
@@ -230,13 +231,19 @@ func (r relay) writeToBackup(request []byte) {
 	}
 }
 
-// hasUnreadBytes reports whether a leg's receive queue holds bytes (SIOCINQ in tcp(7)). It reports false after an error.
-func hasUnreadBytes(leg *net.TCPConn) bool {
-	var unread int
+// receivedBy returns how many bytes a leg has received, and whether some of them are still unread (SIOCINQ in tcp(7)). It returns
+// zero values after an error.
+func receivedBy(leg *net.TCPConn) (total uint64, hasUnread bool) {
 	if socket, err := leg.SyscallConn(); err == nil {
-		_ = socket.Control(func(fd uintptr) { unread, _ = unix.IoctlGetInt(int(fd), unix.SIOCINQ) })
+		_ = socket.Control(func(fd uintptr) {
+			if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
+				total = info.Bytes_received
+			}
+			unread, _ := unix.IoctlGetInt(int(fd), unix.SIOCINQ)
+			hasUnread = unread > 0
+		})
 	}
-	return unread > 0
+	return total, hasUnread
 }
 
 // read sends a server's bytes to out, followed by an empty slice at the end of the stream. Each slice is valid until the next slice is

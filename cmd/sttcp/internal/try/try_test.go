@@ -187,6 +187,25 @@ func TestSlowClientBlocksBackup(t *testing.T) {
 	})
 }
 
+// The backup reads only after it has sent its response, which takes longer than linger.
+func TestLongResponseBlocksBackup(t *testing.T) {
+	t.Parallel()
+	run(t, explain.Works, func(side int, c net.Conn) {
+		if side == 0 {
+			go io.Copy(io.Discard, c)
+		}
+		for range 20 {
+			time.Sleep(linger / 10)
+			io.WriteString(c, "working\n")
+		}
+		io.Copy(io.Discard, c)
+	}, func(c *net.TCPConn) {
+		c.Write(bytes.Repeat(randomBlock(0), 20))
+		c.CloseWrite()
+		io.Copy(io.Discard, c)
+	})
+}
+
 // Neither a client that gives a download up nor a client that stops reading makes the servers differ.
 func TestUnfinishedDownload(t *testing.T) {
 	block := randomBlock(0)

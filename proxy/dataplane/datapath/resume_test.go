@@ -62,16 +62,20 @@ func TestResume(t *testing.T) {
 	})
 }
 
-// tapCounter adds up the bytes of responses that the daemon gets, and passes the sum on at the end of each connection.
+// tapCounter adds up the bytes of responses that the daemon gets, and passes the sum on at the end of each connection. It ignores
+// retransmissions, such as a tail loss probe, which the daemon also gets after the end of a body.
 type tapCounter struct {
 	joinHandler
 	copied int
+	next   uint32 // the number after the last tap, if copied is not 0
 	ends   chan int
 }
 
 func (c *tapCounter) Tap(t *conn.Tap) {
-	if t.Kind == conn.TapResponse {
+	isRepeated := c.copied > 0 && int32(t.Seq-c.next) < 0
+	if t.Kind == conn.TapResponse && !isRepeated {
 		c.copied += len(t.Data)
+		c.next = t.Seq + uint32(len(t.Data)) + t.Skipped
 	}
 }
 

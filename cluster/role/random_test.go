@@ -210,7 +210,7 @@ func (w *world) fail() {
 }
 
 func (w *world) disturb(h *host, d time.Duration) {
-	switch w.IntN(9) {
+	switch w.IntN(10) {
 	case 0:
 		w.record("%s is cut off for %v", h.name, d)
 		h.cutUntil = w.now + d
@@ -236,6 +236,22 @@ func (w *world) disturb(h *host, d time.Duration) {
 		w.setDisks(d / 6)
 	case 8:
 		w.switchOver(h)
+	case 9:
+		w.restartOthersInReload(h, d)
+	}
+}
+
+// restartOthersInReload cuts a gateway off while it has the long lease of a reload, and restarts the other voters. Separate faults
+// rarely meet in this way.
+func (w *world) restartOthersInReload(h *host, d time.Duration) {
+	w.beginReload(h, d)
+	w.pass(heartbeat)
+	w.record("%s is cut off for %v, and all others restart", h.name, d)
+	h.cutUntil = w.now + d
+	for _, other := range w.hosts {
+		if other != h {
+			w.kill(other, 0)
+		}
 	}
 }
 

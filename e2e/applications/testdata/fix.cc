@@ -1,4 +1,4 @@
-// fix exchange SETTINGS fills each order.
+// fix exchange SETTINGS DELAY fills each order after DELAY milliseconds.
 // fix trader SETTINGS sends an order for each line of its input, and prints each fill's order id and number.
 #include <quickfix/Application.h>
 #include <quickfix/Session.h>
@@ -21,9 +21,11 @@ void send(const char *type, std::map<int, std::string> fields, const SessionID &
 
 struct Exchange : NullApplication {
 	std::map<SessionID, int> fills;
+	int delay;
 
 	void fromApp(const Message &order, const SessionID &from) throw() override
 	{
+		usleep(1000 * delay);
 		std::string id = order.getField(FIELD::ClOrdID), number = std::to_string(++fills[from]);
 		send(MsgType_ExecutionReport, {{FIELD::ClOrdID, id}, {FIELD::ExecID, number}, {FIELD::Symbol, "ABC"}}, from);
 	}
@@ -44,6 +46,7 @@ int main(int, char **argv)
 	MemoryStoreFactory store;
 	if (std::string(argv[1]) == "exchange") {
 		Exchange exchange;
+		exchange.delay = std::stoi(argv[3]);
 		SocketAcceptor(exchange, store, settings).block();
 		return 0;
 	}

@@ -542,16 +542,20 @@ func TestRefusalOfSpareLeavesSilentServer(t *testing.T) {
 	}
 }
 
-// A new client leaves a silent server as soon as that is down, and not only when somebody repeats a SYN.
+// A new client leaves a silent server as soon as that is down, and not only when somebody repeats a SYN. But the other server's
+// first SYN-ACK is too old to open the connection.
 func TestOpeningLeavesServerThatIsDown(t *testing.T) {
 	for _, stateful := range []bool{false, true} {
 		d := newOpeningPacketTest(t, stateful)
 		d.receive(leg1, packetTestSYNACK)
-		if d.command(commandRecheck, 0); d.clientGets(flagSYN) {
-			t.Errorf("stateful is %t: the connection has left a server that is up", stateful)
+		if d.command(commandRecheck, 0); d.clientGets(flagSYN) || d.sent(leg1) != nil {
+			t.Errorf("stateful is %t: the connection leaves a server that is up", stateful)
 		}
 		d.step.policy.not_up = 1 << leg0
-		if d.command(commandRecheck, 0); d.clientGets(flagSYN) == stateful {
+		if d.command(commandRecheck, 0); d.clientGets(flagSYN) || (d.sent(leg1) == nil) != stateful {
+			t.Errorf("stateful is %t: the client gets %+v, and the other server %+v", stateful, d.sent(clientEnd), d.sent(leg1))
+		}
+		if d.receive(leg1, packetTestSYNACK); d.clientGets(flagSYN) == stateful {
 			t.Errorf("stateful is %t: the client gets %+v", stateful, d.sent(clientEnd))
 		}
 	}

@@ -141,7 +141,7 @@ INLINE void repeat_syn(struct conn *c, struct step *s, __u32 l)
 	s->in.seq = c->client.iss;
 	s->in.options = c->options;
 	s->in.window = c->client.max_edge;
-	s->in.mss = leg_at(c, l)->mss;
+	s->in.mss = c->client.mss;
 	s->in.wscale = c->client.wscale;
 	s->in.tsval = c->client.tsval;
 	forward_syn(c, s, l);
@@ -154,14 +154,8 @@ INLINE bool is_too_late(const struct conn *c, const struct step *s, __u32 l)
 	return leg_at(c, l)->state == LEG_SYN_SENT && other_leg(c, l)->syn_acks >= (is_only_one_not_up(s, l) ? 1 : 3);
 }
 
-/* leave_late_leg stops waiting for leg l's SYN-ACK. */
-INLINE void leave_late_leg(struct conn *c, struct step *s, __u32 l)
-{
-	report_lost(s, l, LOST_SILENT);
-	set_leg_state(c, l, LEG_NONE);
-}
-
-/* recheck_opening leaves a silent server that is no longer up, without waiting a second for the next SYN or SYN-ACK. */
+/* recheck_opening leaves a silent server that is no longer up, without waiting a second for the next SYN or SYN-ACK. The other
+ * server must answer again: it may have lost its network too, and would then forget the half-open connection. */
 FUNCTION recheck_opening(struct conn *c, struct step *s)
 {
 	GIVEN(c, s);
@@ -170,7 +164,7 @@ FUNCTION recheck_opening(struct conn *c, struct step *s)
 	if (s->policy.stateful || !is_only_one_not_up(s, l) || leg_at(c, l)->state != LEG_SYN_SENT)
 		return 0;
 	if (has_answered(other_leg(c, l))) {
-		leave_late_leg(c, s, l);
+		repeat_syn(c, s, l + 1); /* see is_too_late() */
 	} else if (!has_two_legs(c)) {
 		redispatch_silent(c, s);
 		repeat_syn(c, s, l + 1);
@@ -223,10 +217,12 @@ FUNCTION opening_segment(struct conn *c, struct step *s)
 		record_syn_ack(c, s);
 		if (s->policy.stateful || other->state != LEG_SYN_SENT)
 			return 0;
-		if (is_too_late(c, s, l + 1))
-			leave_late_leg(c, s, l + 1);
-		else if (leg->syn_acks > 1)
+		if (is_too_late(c, s, l + 1)) {
+			report_lost(s, l + 1, LOST_SILENT);
+			set_leg_state(c, l + 1, LEG_NONE);
+		} else if (leg->syn_acks > 1) {
 			repeat_syn(c, s, l + 1); /* the first SYN may have been lost */
+		}
 	} else if (is_refusal(&s->in)) {
 		report_lost(s, l, LOST_REFUSED);
 		record_refusal(c, s);

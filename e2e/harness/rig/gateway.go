@@ -70,11 +70,20 @@ func (g *Gateway) Crash() error {
 	return err
 }
 
+// unitNice is the daemon's priority in configs/package/sttcp.service.
+const unitNice = -10
+
 // Command runs a command of the gateway's program: `sttcp ARGS... -c FILE`.
+//
+// Before a reload, the daemon gets the priority that the unit gives it. The next daemon must start within five leases, and
+// would otherwise share the processors equally with the clients and servers of all running tests.
 func (g *Gateway) Command(ctx context.Context, args ...string) (string, error) {
 	path, err := program()
 	if err != nil {
 		return "", err
+	}
+	if slices.Contains(args, "reload") && g.Running() {
+		lab.Renice(g.PID, unitNice)
 	}
 	return g.Host.Run(ctx, path, append(args, "-c", g.File)...)
 }

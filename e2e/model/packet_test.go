@@ -542,6 +542,19 @@ func TestRefusalOfSpareLeavesSilentServer(t *testing.T) {
 	}
 }
 
+// A repeated SYN has the client's MSS, whatever the server has answered to the first one.
+func TestRepeatedSYNHasClientsMSS(t *testing.T) {
+	d := newOpeningPacketTest(t, false)
+	answer := packetTestSYNACK
+	answer.mss = 8960
+	d.receive(leg1, answer)
+	d.step.policy.not_up = 1 << leg0
+	d.command(commandRecheck, 0)
+	if syn := d.sent(leg1); syn == nil || syn.mss != packetTestSYN.mss {
+		t.Errorf("the server gets %+v", syn)
+	}
+}
+
 // A new client leaves a silent server as soon as that is down, and not only when somebody repeats a SYN. But the other server's
 // first SYN-ACK is too old to open the connection.
 func TestOpeningLeavesServerThatIsDown(t *testing.T) {

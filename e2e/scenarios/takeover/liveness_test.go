@@ -12,6 +12,8 @@ import (
 	"sttcp/e2e/harness/world"
 )
 
+const blockClusterPorts = "th dport 7946-7947 drop; th sport 7946-7947 drop;"
+
 // loadFirewall gives a gateway an input chain with these rules.
 func loadFirewall(w *world.World, g *rig.Gateway, rules string) {
 	w.Helper()
@@ -33,7 +35,7 @@ func TestBlockedClusterPorts(t *testing.T) {
 		return st.Plane.Dropped["unknown"]
 	}
 	before := strays()
-	loadFirewall(w, active, "th dport 7946-7947 drop; th sport 7946-7947 drop;")
+	loadFirewall(w, active, blockClusterPorts)
 	w.Must(lab.Until(w.Ctx, "the standby's loss", func() error { return w.Logged("standby lost") }))
 	time.Sleep(3 * time.Second) // nothing must happen
 	w.Must(standby.Until(w.Ctx, "no takeover", world.IsActive(active.Host.Name)))
@@ -41,6 +43,21 @@ func TestBlockedClusterPorts(t *testing.T) {
 		t.Errorf("%d clients and %d stray packets are counted", accepted, strays()-before)
 	}
 	w.Echoes(c)
+}
+
+// TestBlockedClusterPortsWithoutDaemon checks the same for a gateway whose daemon has died, so that only its data plane answers.
+func TestBlockedClusterPortsWithoutDaemon(t *testing.T) {
+	t.Parallel()
+	w := world.NewDuo(t, false)
+	active, standby := w.Roles()
+	w.WaitStates("s1 up, s2 up")
+	w.Must(active.Crash())
+	loadFirewall(w, active, blockClusterPorts)
+	time.Sleep(3 * time.Second) // nothing must happen
+	if w.Gateway = standby; w.Logged("virtual IP taken") == nil {
+		t.Error("the standby has taken over an address that another host serves")
+	}
+	w.Echoes(w.Dial(lab.VIP4, world.EchoPort))
 }
 
 // TestFirewallBlocksClients checks that a standby replaces a gateway whose firewall blocks both the cluster and new clients. That

@@ -131,7 +131,7 @@ test-full-units: lab
 
 # The model, and the mistakes that it must find.
 test-full-model: lab
-	$(INSTALL) $(CGO_PACKAGES) iproute2
+	$(INSTALL) $(CGO_PACKAGES) iproute2 ethtool
 	CGO_ENABLED=1 $(TEST_FULL) sttcp/e2e/model
 
 # The other simulations, and the mistakes that they must find.

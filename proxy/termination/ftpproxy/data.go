@@ -23,6 +23,9 @@ const (
 	// vsftpd's lock.
 	orphanTimeout = 10 * time.Second
 
+	// ticketTimeout limits readTickets if a server has confirmed an upload, but has not closed the data connection.
+	ticketTimeout = 5 * time.Millisecond
+
 	bufferSize = 256 << 10
 )
 
@@ -105,6 +108,15 @@ func (d *dataConn) closeWrite(withCloseNotify bool) (err error) {
 		_ = d.socket.CloseWrite() // the peer may have closed after close_notify
 	}
 	return err
+}
+
+// readTickets reads the session tickets that a server has sent during an upload, which has ended. A session that only uploads would
+// otherwise keep its first ticket until that expires, and the server would then refuse an upload after it has truncated the file.
+func (d *dataConn) readTickets() {
+	if d.tls != nil {
+		_ = d.socket.SetDeadline(time.Now().Add(ticketTimeout))
+		_, _ = d.tls.Read(make([]byte, 1))
+	}
 }
 
 // finish closes the connection gracefully. The kernel delivers any remaining data.

@@ -27,7 +27,8 @@
 // A data connection resumes the server's TLS session only if the client's data connection has resumed the gateway's session.
 // Only the owner of the control connection can do that (tickets.go). Without
 // `tls.servers`, the worker itself refuses a data connection that has not resumed. crypto/tls resumes only by tickets. So with
-// `tls.legacy_algorithms`, each data connection of a client that accepts no tickets counts as resumed.
+// `tls.legacy_algorithms`, each data connection of a client that accepts no tickets counts as resumed. An upload's connection is
+// judged before any server has the command (admission.go).
 //
 // A gateway without a certificate passes a client's `AUTH TLS` on to the primary, and drops that leg if the server agrees. FEAT
 // would not do, because Pure-FTPd lists the command even without a certificate. The refusal of the login is a 530: after a 421,

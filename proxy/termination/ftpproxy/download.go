@@ -51,19 +51,20 @@ func (d *download) fetch(l *leg) wire.Reply {
 	d.line.WasRetried = d.lastLeg != nil
 	d.lastLeg = l
 	d.isContinuing = d.line.Bytes > 0
-	reply := d.begin(l)
+	reply := l.beginDownload(d.session.directory, d.prefix, d.command)
 	if reply.Class() != wire.Preliminary {
 		return reply
 	}
 	if d.client == nil {
 		d.session.reply(reply)
-		if d.client = d.session.openData(d.transferRequest); d.client == nil {
+		if d.client = d.session.acceptData(d.transferRequest); d.client == nil || d.session.refuses(d.transferRequest) {
+			d.client.reset()
 			l.closeData()
 			l.endOfTransfer(false)
 			return cannotOpen
 		}
 	} else {
-		l.service.ReportTransfer(d.client.socket, l.control) // this leg may have been opened after the download began
+		d.session.reportTransfer(d.client) // this leg may have been opened after the download began
 	}
 	defer context.AfterFunc(d.ctx, l.data.interrupt)()
 	d.session.encryptData(l, !d.lacksSession)
@@ -77,20 +78,20 @@ func (d *download) fetch(l *leg) wire.Reply {
 	return reply
 }
 
-// begin returns the server's first reply to the download's command, or an earlier error.
-func (d *download) begin(l *leg) wire.Reply {
-	if reply := l.enter(d.session.directory); !reply.IsPositive() && usesDirectory(d.command) {
+// beginDownload returns the server's first reply to a download's command, or an earlier error. prefix is REST, or the zero value.
+func (l *leg) beginDownload(directory string, prefix, command wire.Command) wire.Reply {
+	if reply := l.enter(directory); !reply.IsPositive() && usesDirectory(command) {
 		return reply
 	}
 	if reply := l.openData(); !reply.IsPositive() {
 		return reply
 	}
-	if d.prefix.Verb != "" {
-		if reply := l.askFinal(d.prefix.String()); !reply.IsPositive() {
+	if prefix.Verb != "" {
+		if reply := l.askFinal(prefix.String()); !reply.IsPositive() {
 			return reply
 		}
 	}
-	return l.ask(d.command.String())
+	return l.ask(command.String())
 }
 
 // deliver carries out a decision of mirror.Download. If it returns false, d.failure is set.

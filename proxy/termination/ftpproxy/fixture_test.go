@@ -39,11 +39,12 @@ type fixture struct {
 	hasDrifted          atomic.Bool
 	locks               *locks.Table
 	lagLimit            time.Duration
+	legs                int
 }
 
 func newFixture(t *testing.T) *fixture {
 	t.Parallel()
-	b := &fixture{t: t, lagLimit: time.Minute}
+	b := &fixture{t: t, lagLimit: time.Minute, legs: 2}
 	file, err := locks.OpenFile(filepath.Join(t.TempDir(), "locks"))
 	b.must(err)
 	b.locks = locks.New(file)
@@ -84,13 +85,14 @@ func (f *fixture) check(content string, up ...int) {
 func (f *fixture) Servers() ([]catalog.Server, <-chan struct{}) {
 	return f.Choose(conn.RealClient{}), nil
 }
-func (f *fixture) Legs() int                                  { return 2 }
+func (f *fixture) Legs() int                                  { return f.legs }
 func (f *fixture) LagLimit() time.Duration                    { return f.lagLimit }
 func (f *fixture) Log() *slog.Logger                          { return slog.New(slog.DiscardHandler) }
 func (f *fixture) Locks() *locks.Table                        { return f.locks }
 func (f *fixture) ReportFailover(_, _ string)                 {}
 func (f *fixture) ReportDrift(uint16, string, bool)           { f.hasDrifted.Store(true) }
 func (f *fixture) ReportLackOfPorts(clientnet.ID)             {}
+func (f *fixture) ServiceName() string                        { return "files" }
 func (f *fixture) LogsRequests() bool                         { return true }
 func (f *fixture) LogRequest(requestlog.Line)                 {}
 func (f *fixture) ReportTransfer(_, _ net.Conn)               {}

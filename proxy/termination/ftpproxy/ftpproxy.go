@@ -20,6 +20,7 @@ type Handler struct {
 	keys       *keys.TLS   // nil without tls
 	forClients *tls.Config // nil without tls
 	isImplicit bool        // clients begin with a TLS handshake
+	now        func() time.Time
 
 	warnedAt  atomic.Pointer[time.Time]
 	idlePorts unusedPassivePorts
@@ -31,7 +32,7 @@ type Handler struct {
 
 // New returns the handler of a service. keys is nil if the service has no tls.
 func New(service Service, keys *keys.TLS, options configs.TLSOptions) *Handler {
-	h := &Handler{service: service, keys: keys, probes: map[uint16]*greetingProbe{}}
+	h := &Handler{service: service, keys: keys, now: time.Now, probes: map[uint16]*greetingProbe{}}
 	if keys != nil {
 		h.forClients = tlsproxy.ForClients(keys, options)
 		h.isImplicit = !options.StartTLS

@@ -38,6 +38,8 @@ type leg struct {
 	lastVerb     string
 	isLoggedIn   bool
 
+	admitsStrangers bool // the server has accepted a data connection that did not resume the TLS session
+
 	applied    commandJournal
 	directory  string
 	hasRestart bool           // the server may apply a REST to the next transfer

@@ -34,6 +34,8 @@ func (s *session) closeDataPort() {
 	if s.listener != nil {
 		_ = s.listener.Close()
 	}
+	s.refused.reset()
+	s.refused = nil
 	s.listener = nil
 	s.active = netip.AddrPort{}
 }
@@ -124,8 +126,8 @@ func (s *session) enterActiveMode(c wire.Command) wire.Reply {
 	return "200 PORT command successful."
 }
 
-// openData returns the client's data connection, or nil. The connection is reset when the transfer ends.
-func (s *session) openData(r *transferRequest) *dataConn {
+// acceptData returns the client's data connection, or nil, and sets r.lacksSession. The connection is reset when the transfer ends.
+func (s *session) acceptData(r *transferRequest) *dataConn {
 	defer s.closeDataPort()
 	opening, cancel := context.WithTimeout(r.waiting, dataTimeout)
 	defer cancel()
@@ -133,12 +135,8 @@ func (s *session) openData(r *transferRequest) *dataConn {
 	if err != nil {
 		return nil
 	}
-	for _, l := range s.legs {
-		if l.isOpen() {
-			s.service.ReportTransfer(socket, l.control)
-		}
-	}
 	data := newDataConn(r.ctx, socket)
+	s.reportTransfer(data)
 	context.AfterFunc(r.waiting, data.recordOrphaned)
 	if s.isPrivate {
 		data.encrypt(tls.Server, s.tls)
@@ -148,11 +146,16 @@ func (s *session) openData(r *transferRequest) *dataConn {
 		}
 		r.lacksSession = !data.tls.ConnectionState().DidResume && s.needsResumption()
 	}
-	if r.lacksSession && !s.encryptsForServers() { // otherwise the servers decide; see encryptData
-		data.reset()
-		return nil
-	}
 	return data
+}
+
+// reportTransfer tells the standbys about the client's data connection.
+func (s *session) reportTransfer(data *dataConn) {
+	for _, l := range s.legs {
+		if l.isOpen() {
+			s.service.ReportTransfer(data.socket, l.control)
+		}
+	}
 }
 
 // connectData dials the client, or accepts a connection from the client's address (RFC 2577, 8).

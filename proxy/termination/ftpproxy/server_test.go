@@ -25,6 +25,8 @@ type server struct {
 	faults sync.Map
 	seen   sync.Map // each command line -> whether it was encrypted
 
+	admitsStrangers atomic.Bool // a data connection need not resume the TLS session
+
 	latest atomic.Pointer[visit] // the visit that has received the latest command
 }
 
@@ -125,7 +127,7 @@ func (v *visit) execute(c wire.Command) any {
 		return "215 UNIX"
 	case "SIZE":
 		return fmt.Sprint("213 ", len(v.file(c.Argument)))
-	case "RETR", "STOR":
+	case "RETR", "STOR", "STOU", "LIST":
 		return v.transfer(c)
 	}
 	if reply, has := map[string]string{"": "220", "USER": "331", "PASS": "230", "AUTH": "234", "REST": "350", "PWD": `257 "/d"`}[c.Verb]; has {
@@ -139,10 +141,10 @@ func (v *visit) transfer(c wire.Command) string {
 	if err != nil {
 		return "425"
 	}
-	v.send("150")
+	v.send("150 FILE: unique")
 	if v.isPrivate {
 		encrypted := tls.Server(data, v.tls)
-		if data = encrypted; encrypted.Handshake() != nil || !encrypted.ConnectionState().DidResume {
+		if data = encrypted; encrypted.Handshake() != nil || !encrypted.ConnectionState().DidResume && !v.admitsStrangers.Load() {
 			data.Close()
 			v.send("522")
 			v.Close() // like vsftpd
@@ -152,7 +154,7 @@ func (v *visit) transfer(c wire.Command) string {
 	defer data.Close()
 	before, after := v.file(c.Argument)[:v.offset], v.file(c.Argument)[v.offset:]
 	v.offset = 0
-	if c.Verb == "RETR" {
+	if c.Verb == "RETR" || c.Verb == "LIST" {
 		io.WriteString(data, after)
 		return "226"
 	}

@@ -19,6 +19,8 @@ type Service interface {
 	IntentLog
 	// Locks returns the locks that all services and workers of this gateway share.
 	Locks() *locks.Table
+	// ServiceName returns the name of the service.
+	ServiceName() string
 	// LogsRequests returns log.requests.
 	LogsRequests() bool
 	// LogRequest fills in the service name and passes the line to the daemon's logs. It never blocks.

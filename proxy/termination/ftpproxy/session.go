@@ -57,6 +57,7 @@ type session struct {
 	source     wire.Command     // RNFR, until the next write
 	listener   *net.TCPListener // after PASV
 	active     netip.AddrPort   // after PORT
+	refused    *dataConn        // of a refused upload, or nil; see discard
 	uploadedAt time.Time        // when the last upload ended
 
 	sessionStatus sessionStatus

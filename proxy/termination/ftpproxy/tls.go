@@ -3,6 +3,7 @@ package ftpproxy
 import (
 	"crypto/tls"
 	"slices"
+	"time"
 
 	"sttcp/proxy/support/ascii"
 	"sttcp/proxy/termination/ftpproxy/wire"
@@ -107,7 +108,7 @@ func (s *session) agreeToTLS(mechanism string) wire.Reply {
 
 // startTLS performs the TLS handshake with the client.
 func (s *session) startTLS() error {
-	s.tickets = newTicketIssuer(s.forClients, &s.issuers)
+	s.tickets = newTicketIssuer(s.Handler)
 	encrypted, hello, err := tlsproxy.Accept(s.ctx, s.owner, s.tickets.forControl())
 	if err != nil {
 		return err
@@ -123,8 +124,11 @@ func (s *session) needsResumption() bool {
 	return s.isPrivate && (!s.cannotResume || !s.keys.LegacyAlgorithms)
 }
 
-// isSureToBeRefused reports whether the gateway would refuse any data connection of this client. The transfer must then not
-// begin, because a server truncates an upload's file before the data connection's handshake.
+// refuses reports whether the gateway itself refuses a request's data connection. With tls.servers, the servers decide; see
+// encryptData.
+func (s *session) refuses(r *transferRequest) bool { return r.lacksSession && !s.encryptsForServers() }
+
+// isSureToBeRefused reports whether the gateway would refuse any data connection of this client, so that the transfer need not begin.
 func (s *session) isSureToBeRefused() bool {
 	return s.needsResumption() && s.cannotResume && !s.encryptsForServers()
 }
@@ -166,6 +170,8 @@ func (l *leg) startTLS() (ok bool) {
 	defer l.await()()
 	l.tls = l.keys.ForServers("")
 	l.tls.ClientSessionCache = tls.NewLRUClientSessionCache(1)
+	began := l.now()
+	l.tls.Time = func() time.Time { return began } // crypto/tls would not offer a ticket after seven days
 	encrypted := tls.Client(l.control.Conn, l.tls)
 	if err := encrypted.HandshakeContext(l.ctx); err != nil {
 		if l.ctx.Err() == nil {

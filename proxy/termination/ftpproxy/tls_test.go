@@ -66,27 +66,6 @@ func TestDataConnectionNeedsTheSession(t *testing.T) {
 	}
 }
 
-func TestStrangerCannotUpload(t *testing.T) {
-	b := newFixture(t)
-	b.handler.keys.ServerCAs = nil
-	u := b.logInWithTLS12(true)
-	u.tls = certificate.Client()
-	_, _ = io.WriteString(u.begin("STOR f"), "forged") // the gateway may already have reset the connection
-	u.talk("", "522")
-	b.check("", 0, 1)
-}
-
-// TestRefusalKeepsTheFile checks that a client which can never resume its session is refused before the servers truncate the file.
-func TestRefusalKeepsTheFile(t *testing.T) {
-	b := newFixture(t)
-	b.handler.keys.ServerCAs = nil
-	b.logIn().store("yesterday")
-	u := b.logInWithTLS12(false)
-	u.dial(1, u.passive())
-	u.talk("STOR f", "522", "NOOP", "200")
-	b.check("yesterday", 0, 1)
-}
-
 // logInWithTLS12 returns a session with encrypted data connections.
 func (f *fixture) logInWithTLS12(takesTickets bool) *user {
 	config := certificate.Client()

@@ -28,6 +28,9 @@ type transferRequest struct {
 	// lacksSession is set if the client's data connection has not resumed the TLS session of the control connection. It may then be
 	// the connection of another user at the client's address.
 	lacksSession bool
+	// accepted is the data connection of an encrypted upload, from its handshake until the servers receive its data.
+	accepted   *dataConn
+	invitation wire.Reply // the primary's preliminary reply to an upload
 
 	// The other fields are for the request log.
 	began   time.Time
@@ -97,10 +100,13 @@ func (s *session) runTransfer(r *transferRequest) wire.Reply {
 		return needsSession
 	}
 	defer s.listenDuring(r)()
-	if c.Kind() == wire.Upload {
-		return s.write(r)
+	switch {
+	case c.Kind() != wire.Upload:
+		return s.download(r)
+	case s.isPrivate:
+		return s.uploadEncrypted(r)
 	}
-	return s.download(r)
+	return s.write(r)
 }
 
 func isListing(c wire.Command) bool { return c.Kind() == wire.Download && c.Verb != "RETR" }

@@ -18,8 +18,14 @@ func (w *writeExecutor) transfer(legs []*leg, step mirror.Step) mirror.StepResul
 	s := w.session
 	quiet := &idleLockReleaser{write: w, step: step}
 	quiet.begin()
-	s.reply(wire.Reply(step.Text))
-	w.client = s.openData(w.transferRequest)
+	w.invitation = wire.Reply(step.Text)
+	w.client, w.accepted = w.accepted, nil
+	if w.client == nil {
+		s.reply(w.invitation)
+		w.client = s.acceptData(w.transferRequest)
+	} else {
+		s.reportTransfer(w.client) // a backup's leg may be newer than the data connection
+	}
 	for _, l := range legs {
 		s.encryptData(l, !w.lacksSession)
 	}
@@ -95,6 +101,9 @@ func (w *writeExecutor) finish(legs []*leg) mirror.Responses {
 	return callSequentially(legs, lagLimit, func(l *leg) wire.Reply {
 		defer l.closeData()
 		reply := l.endOfTransfer(l.data != nil)
+		if reply.IsPositive() {
+			l.data.readTickets()
+		}
 		if r.lastLeg == nil && reply != wire.Lost {
 			r.lastLeg = l
 		}

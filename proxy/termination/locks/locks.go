@@ -1,5 +1,6 @@
 // Package locks provides named locks that all workers of a gateway share. After a reload, the previous worker keeps its
-// sessions, and their writes must be ordered with those of the new worker.
+// sessions, and their writes must be ordered with those of the new worker. The workers also share the secrets of their TLS session
+// tickets through the same file.
 //
 // A lock is a byte range of a file (open file description locks; see fcntl(2)), so the locks need no daemon, and the kernel
 // releases those of a worker that dies. Workers of different versions coexist during an upgrade, so offsetOf must never change.
@@ -56,7 +57,7 @@ type lockRequest struct {
 	ended           chan struct{}
 }
 
-// The file's contents are the stamps; see Stamp.
+// The file begins with the stamps; see Stamp.
 const stamps, stampSize = 4096, 8
 
 // OpenFile opens or creates the file for one Table. It reserves the file's space, so that Touch cannot fail.
@@ -67,7 +68,7 @@ func OpenFile(path string) (*os.File, error) {
 	}
 	size, err := file.Seek(0, io.SeekEnd)
 	if err == nil {
-		_, err = file.Write(make([]byte, max(0, stamps*stampSize-size)))
+		_, err = file.Write(make([]byte, max(0, secretsAt+secretsSize-size)))
 	}
 	if err != nil {
 		return nil, errors.Join(err, file.Close())

@@ -78,6 +78,9 @@ func (s *service) ReportLackOfPorts(heaviest clientnet.ID) {
 	s.outbox.addShortage(clientnet.PassivePorts, heaviest)
 }
 
+// ServiceName implements ftpproxy.Service.
+func (s *service) ServiceName() string { return s.Name }
+
 // LogsRequests implements ftpproxy.Service.
 func (s *service) LogsRequests() bool { return s.settings().GetLogsRequests() }
 

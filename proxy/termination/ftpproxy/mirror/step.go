@@ -39,7 +39,7 @@ const (
 	// Open sends the upload's command Text to Servers, one at a time, waiting for each server's first reply. It releases the order
 	// locks when it has all replies, or after Timeout, in which case it fails.
 	Open StepKind = "open"
-	// Transfer sends the reply Text to the client, and copies the client's data to Servers. The write holds the locks Exclusive,
+	// Transfer copies the client's data to Servers. Text is the reply that asks for this data. The write holds the locks Exclusive,
 	// and releases them whenever the client is silent for Timeout. When the client resumes, Transfer waits up to Timeout to
 	// reacquire them. It fails if it ends without these locks.
 	Transfer StepKind = "transfer"

@@ -60,6 +60,13 @@ func (r Reply) AnnouncesClose() bool { return r.Has("421") }
 // IsMultiline reports whether the reply has several lines.
 func (r Reply) IsMultiline() bool { return strings.Contains(string(r), "\n") }
 
+// WithTextOf returns the reply with an additional first line, which has the text of another reply's first line.
+func (r Reply) WithTextOf(other Reply) Reply {
+	line, _, _ := strings.Cut(string(other), "\n")
+	text := strings.TrimSuffix(line[min(len(line), codeLength+1):], "\r")
+	return r[:codeLength] + "-" + Reply(text) + "\r\n" + r
+}
+
 // CompletesLogin reports whether the user is logged in after this reply to a command with this verb. USER and PASS may end the
 // login with any completion code (RFC 959, 6). A 202 to ACCT only means that the server has no accounts.
 func (r Reply) CompletesLogin(verb string) bool {

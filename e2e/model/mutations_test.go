@@ -156,8 +156,10 @@ var leaveMistakes = []mutation{
 var refusalMistakes = []mutation{
 	{"refusal: a FIN and a RST are not alike", "have_refused_alike", "return false;", 0},
 	{"refusal: a slow primary seems to go on", "is_primary_late", "return false;", 0},
-	{"refusal: the primary's FIN passes", "may_confirm_missing_data", "return false;", 0},
+	{"refusal: the primary's FIN passes", "backup_lacks_data", "return false;", 0},
 	{"a FIN confirms a job that the backup has left unread", "may_have_discarded", "return false;", 0},
+	{"a FIN confirms a job before the backup's RST has arrived", "may_reset_follow", "return false;", 0},
+	{"a RST after a FIN means nothing", "record_abort", "return;", 0},
 	{"each RST of the backup is a refusal", "have_refused_alike", "return true;", 0},
 	{"a backup that resets with a closed window stays", "backup_blocks_client", "return backup_lacks_data(c);", 0},
 	{"a backup that resets alone stays", "handle_reset_backup", "return;", 0},

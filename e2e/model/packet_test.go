@@ -328,7 +328,9 @@ func TestFINWaitsAtGate(t *testing.T) {
 		return d
 	}
 	d := closeAlone()
-	if d.answer(leg1, 0, 0, flagFIN); !d.clientGets(flagFIN) {
+	d.answer(leg1, 0, 0, flagFIN)
+	d.wait(100)
+	if d.command(commandRecheck, 0); !d.clientGets(flagFIN) {
 		t.Error("the client gets no FIN, although both servers have sent one")
 	}
 	d = closeAlone()

@@ -81,42 +81,126 @@ func TestClosedWindowBesideSmallBuffer(t *testing.T) {
 	t.Error("the server that has stopped reading is not lost")
 }
 
-// The primary confirms a job by its FIN, and the backup's kernel has acknowledged the job too. See may_have_discarded().
-func TestResetIsNotTheSameEndAsFIN(t *testing.T) {
+// The table in close.h. The backup's kernel has acknowledged all bytes.
+func TestEndsOfAJob(t *testing.T) {
+	const confirmed, diverged, reset = "a FIN", "a FIN, when the backup has diverged", "a RST"
+	fin, rst, both := []uint8{flagFIN}, []uint8{flagRST}, []uint8{flagFIN, flagRST}
 	for name, tc := range map[string]struct {
-		response      uint32
-		ends          []uint8 // of the backup
-		mayHaveMissed bool
+		lastWrite, response uint32
+		mayGreet            bool
+		ends                []uint8 // of the backup
+		want                string
 	}{
-		"a RST":                  {ends: []uint8{flagRST}, mayHaveMissed: true},
-		"a FIN":                  {ends: []uint8{flagFIN}},
-		"a RST after a FIN":      {ends: []uint8{flagFIN, flagRST}},
-		"a RST after a response": {response: 5, ends: []uint8{flagRST}},
+		"a FIN":                         {ends: fin, want: confirmed},
+		"a RST":                         {ends: rst, want: diverged},
+		"a RST after a FIN":             {ends: both, want: diverged},
+		"a response, a RST":             {response: 5, ends: rst, want: confirmed},
+		"a response, a RST after a FIN": {response: 5, ends: both, want: confirmed},
+		"a greeting, a FIN":             {response: 5, mayGreet: true, ends: fin, want: confirmed},
+		"a greeting, a RST":             {response: 5, mayGreet: true, ends: rst, want: diverged},
+		"a greeting, a RST after a FIN": {response: 5, mayGreet: true, ends: both, want: diverged},
+		"a line end, a FIN":             {lastWrite: 2, ends: fin, want: confirmed},
+		"a line end, a RST":             {lastWrite: 2, ends: rst, want: reset},
+		"a line end, a RST after a FIN": {lastWrite: 2, ends: both, want: reset},
+		"a line end, a response, a RST": {lastWrite: 2, response: 5, ends: rst, want: confirmed},
+		"a line end, a greeting, a RST": {lastWrite: 2, response: 5, mayGreet: true, ends: rst, want: reset},
+		"a second part of a job, a RST": {lastWrite: 5, ends: rst, want: diverged},
 	} {
+		for _, order := range []string{"primary first", "backup first"} {
+			t.Run(name+"/"+order, func(t *testing.T) {
+				d := newPacketTest(t, true)
+				d.step.policy.awaits_request = flag(!tc.mayGreet)
+				d.sendMore(tc.lastWrite)
+				d.answerBoth(0, tc.response)
+				d.acknowledge(tc.response, openWindow)
+				closePrimary := func() { d.answer(leg0, tc.response, tc.response, flagFIN) }
+				if order == "primary first" {
+					closePrimary()
+					d.command(commandPortOpen, leg0)
+				}
+				for sentFINs, flags := range tc.ends {
+					d.answer(leg1, tc.response+uint32(sentFINs), tc.response+uint32(sentFINs), flags)
+					d.wait(10)
+				}
+				if order == "backup first" {
+					closePrimary()
+				}
+				if got := d.endOfJob(); got != tc.want {
+					t.Errorf("the client gets %s, want %s", got, tc.want)
+				}
+				if hasDoubt := lackingLegs(&d.conn) == 1<<leg1; hasDoubt != (tc.want == reset) {
+					t.Errorf("the daemon finds a partial write: %v", hasDoubt)
+				}
+			})
+		}
+	}
+}
+
+// sendMore lets the client send further bytes, which both servers acknowledge.
+func (p *packetTest) sendMore(length uint32) {
+	p.receive(clientEnd, segment{seq: packetTestFirst + p.asked, ack: packetTestFirst, length: length, flags: flagACK, window: openWindow})
+	p.asked += length
+	p.answerBoth(0, 0)
+}
+
+// endOfJob plays the daemon for a healthy backup, and returns how the client's connection ends.
+func (p *packetTest) endOfJob() string {
+	p.wait(100)
+	if p.command(commandRecheck, 0); p.conn.sent.closed != 0 {
+		return "a FIN"
+	}
+	p.wantLost(leg1, lostReset)
+	if p.command(commandPortOpen, leg1); p.clientGets(flagRST) {
+		return "a RST"
+	}
+	if p.conn.sent.closed != 0 || !entryOf(&p.conn).Differs() {
+		return "no end, or a FIN before the backup's mark is on disk"
+	}
+	p.step.policy.gated = 0
+	if p.command(commandRecheck, 0); !p.clientGets(flagFIN) {
+		return "no end"
+	}
+	return "a FIN, when the backup has diverged"
+}
+
+// The backup has closed long before the primary, and its kernel has forgotten the connection. See record_abort().
+func TestResetOfForgottenConnectionIsNoAbort(t *testing.T) {
+	d := newPacketTest(t, true)
+	d.answer(leg1, 0, 0, flagFIN)
+	d.wait(200_000)
+	d.receive(leg1, segment{seq: packetTestFirst, flags: flagRST})
+	if d.answer(leg0, 0, 0, flagFIN); !d.clientGets(flagFIN) {
+		t.Error("the client gets no FIN")
+	}
+}
+
+// The backup has closed before the job arrived, and its RST is still on the way when the primary confirms that job.
+func TestFINWaitsForMissingBytes(t *testing.T) {
+	d := newPacketTest(t, true)
+	d.answer(leg1, 0, 0, flagFIN)
+	d.wait(100)
+	d.receive(clientEnd, segment{seq: packetTestFirst + d.asked, ack: packetTestFirst, length: 50, flags: flagACK, window: openWindow})
+	d.asked += 50
+	if d.answer(leg0, 0, 0, flagFIN); d.clientGets(flagFIN) {
+		t.Error("the client gets a FIN for bytes that the backup is missing")
+	}
+}
+
+// The backup has completed a job and closed just before the line end arrived. The primary takes longer. See is_primary_late().
+func TestLineEndWaitsForSlowPrimary(t *testing.T) {
+	for length, want := range map[uint32]u8{2: 0, 50: lostMissed} {
 		d := newPacketTest(t, true)
-		d.closeClient()
-		d.answerBoth(0, tc.response)
-		for sentFINs, flags := range tc.ends {
-			d.answer(leg1, tc.response+uint32(sentFINs), tc.response+uint32(sentFINs), flags)
-		}
-		d.answer(leg0, tc.response, tc.response, flagFIN)
-		if d.clientGets(flagFIN) == tc.mayHaveMissed {
-			t.Errorf("%s: the client gets a FIN: %v", name, tc.mayHaveMissed)
-		}
-		if !tc.mayHaveMissed {
-			continue
-		}
-		if d.step.effects.lost[leg1] != lostReset {
-			t.Errorf("%s: the daemon is not asked to check the backup", name)
-		}
+		d.answer(leg1, 0, 0, flagFIN)
+		d.receive(clientEnd, segment{seq: packetTestFirst + d.asked, ack: packetTestFirst, length: length, flags: flagACK, window: openWindow})
+		d.asked += length
+		d.answer(leg0, 0, 0, 0)
+		d.receive(leg1, segment{seq: packetTestFirst, flags: flagRST})
+		d.wait(2000)
 		d.command(commandPortOpen, leg1)
-		if d.clientGets(flagFIN) || !entryOf(&d.conn).Differs() {
-			t.Errorf("%s: a healthy backup keeps its right to take over", name)
-		}
-		d.step.policy.gated = 0
-		if d.command(commandRecheck, 0); !d.clientGets(flagFIN) {
-			t.Errorf("%s: the client gets no FIN when the backup has diverged", name)
-		}
+		d.wantLost(leg1, want)
+		d.wait(lagLimit)
+		d.command(commandRecheck, 0)
+		d.wantLost(leg1, lostMissed)
 	}
 }
 

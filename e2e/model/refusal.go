@@ -14,6 +14,7 @@ import (
 type refusal struct {
 	isOnlyOfBackup bool   // the backup's process dies, and the primary serves the request
 	isSilent       bool   // the servers close without a response
+	shutsDown      bool   // the servers send a FIN before they close
 	reads          [2]int // the most bytes that each server reads
 }
 
@@ -33,6 +34,7 @@ func newRefusalSchedule(seed uint64) schedule {
 	if !s.refusal.isSilent && r.IntN(4) == 0 {
 		s.delay[r.IntN(2)] = lagLimit - 200
 	}
+	s.refusal.shutsDown = r.IntN(3) == 0
 	return s
 }
 
@@ -55,7 +57,15 @@ func (s *handler) refuse() {
 			s.written = 2 // the greeting is the first message
 			t.write(s.script.messages[s.server.node][1])
 		}
-		t.close()
+		if !w.refusal.shutsDown {
+			t.close()
+			return
+		}
+		t.shutdown()
+		w.after(5, func() {
+			s.server.hasLeftUnread = t.unread() > 0
+			t.close()
+		})
 	})
 }
 
@@ -65,15 +75,15 @@ func (c *client) isRefused() bool {
 	return r != nil && !r.isOnlyOfBackup && (c.eof || c.reset)
 }
 
-// checkFIN checks that the client gets a FIN only if each server in sync has all that the primary has, or has sent a FIN too. The client
-// may take that FIN for the confirmation of its write.
+// checkFIN checks that the client gets a FIN only if each server in sync has all that the primary has. The client may
+// take that FIN for the confirmation of its write.
 func (w *world) checkFIN() {
 	if w.refusal == nil || w.plane == nil || !w.client.eof {
 		return
 	}
 	primary, backup := w.servers[w.primary], w.servers[w.primary^1]
 	hasWholeRequest := func(v *server) bool { return v.has(1) == w.exchanges[0].request }
-	lacksRequest := hasWholeRequest(primary) && !hasWholeRequest(backup) && !backup.fin
+	lacksRequest := hasWholeRequest(primary) && !hasWholeRequest(backup)
 	if (lacksRequest || w.hasConfirmedUnreadJob()) && w.keeper.mayReplace(backup.node) {
 		w.violated("refusal: the client gets a FIN, although the backup has reset the connection without the request")
 	}
@@ -82,7 +92,8 @@ func (w *world) checkFIN() {
 // hasConfirmedUnreadJob reports whether the client has received the primary's FIN as the only response, while the backup's program has
 // left bytes unread. A primary that stores a job and a backup that fails to store it send the same packets.
 func (w *world) hasConfirmedUnreadJob() bool {
-	return w.refusal.isSilent && w.client.eof && !w.servers[w.primary^1].fin
+	backup := w.servers[w.primary^1]
+	return w.refusal.isSilent && w.client.eof && (!backup.fin || backup.hasLeftUnread)
 }
 
 // checkRefusal checks that a refusal by both servers makes no server stale, and that the backup may still take over unless the client

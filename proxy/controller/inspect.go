@@ -26,6 +26,7 @@ const (
 type periodicChecker struct {
 	services serviceList
 	plane    interface {
+		runtimeSettings
 		serverTable
 		counterReader
 		heartbeater
@@ -78,6 +79,7 @@ func (in *periodicChecker) inspectHost(ctx context.Context, h *hostNetwork) {
 		periodicTask{what: "keep the listening sockets open", do: h.interceptor.StartKeeper},
 		periodicTask{what: "restore the nftables table", do: h.restoreTable},
 		periodicTask{what: "find out why clients are waiting or being refused", do: in.watchCounters},
+		periodicTask{what: "find out which servers send a greeting", do: in.publishGreetings},
 		periodicTask{what: "look for missed data", do: in.reportMissed},
 		periodicTask{what: "find out why connections get no reply", do: in.handshakeLogger()},
 	)
@@ -93,6 +95,16 @@ func (in *periodicChecker) watchCounters() error {
 	in.overflows.Update(counters)
 	in.waits.Update(counters.Waits)
 	return errors.Join(err, in.observer.RemoveEnded(counters.EndsLost))
+}
+
+// publishGreetings tells the data plane which stateful services send no greeting, so that their first bytes count as a response.
+func (in *periodicChecker) publishGreetings() error {
+	for _, s := range in.services {
+		if s.Config.Stateful {
+			in.plane.SetAwaitsRequest(s.ID, s.health.AwaitRequests())
+		}
+	}
+	return nil
 }
 
 // reportMissed reports the stateful servers that are missing data from an aborted connection. Otherwise only the count before a failover

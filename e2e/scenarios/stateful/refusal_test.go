@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -105,34 +106,84 @@ func TestBackupThatResetsAloneIsStale(t *testing.T) {
 	w.WaitStates("s1 up, s2 stale")
 }
 
+// jobServers confirm a job only by closing the connection. They handle it when their kernels have all of it.
+type jobServers struct {
+	greeting  string         // they send it first, but too late for the job's client
+	shutsDown bool           // the backup calls shutdown() before close(), like Python's socketserver
+	reads     map[string]int // how many bytes each host reads
+}
+
+// send starts the servers, and sends each part of a job in a segment of its own.
+func (s jobServers) send(t *testing.T, parts ...string) (*world.World, *rig.Conn) {
+	t.Helper()
+	var awaitsJob atomic.Bool
+	isSent, backupHasClosed := make(chan struct{}), make(chan struct{})
+	w := newStoreWith(t, func(c net.Conn, host string) {
+		defer c.Close()
+		if awaitsJob.Load() {
+			<-isSent
+		}
+		_, _ = io.WriteString(c, s.greeting)
+		if _, err := c.Read(make([]byte, 1)); err != nil {
+			return // one of the gateway's own connections
+		}
+		<-isSent
+		_, _ = io.CopyN(io.Discard, c, int64(s.reads[host]-1))
+		if host == "s1" {
+			<-backupHasClosed
+			return
+		}
+		if s.shutsDown {
+			_ = c.(*net.TCPConn).CloseWrite()
+		}
+		_ = c.Close()
+		close(backupHasClosed)
+	})
+	time.Sleep(2 * time.Second) // the gateway finds out whether the servers greet
+	awaitsJob.Store(true)
+	c := w.Dial(lab.VIP4, 7000)
+	for _, part := range parts {
+		_, err := io.WriteString(c, part)
+		w.Must(err)
+		w.Until("the acknowledgement of the job", func() error { return wantAcknowledged(c) })
+	}
+	w.Must(c.CloseWrite())
+	close(isSent)
+	return w, c
+}
+
 // TestBackupThatDiscardsAJob lets the backup close with a job that its kernel has acknowledged, while the primary confirms that job by
 // its FIN. The backup must have lost its right to take over by then. Healthy servers can end so by chance, so that needs no copy.
 func TestBackupThatDiscardsAJob(t *testing.T) {
 	t.Parallel()
-	isSent := make(chan struct{})
-	w := newStoreWith(t, func(c net.Conn, host string) {
-		defer c.Close()
-		if _, err := c.Read(make([]byte, 1)); err != nil {
-			return // one of the gateway's idle connections
-		}
-		if <-isSent; host == "s1" {
-			_, _ = io.Copy(io.Discard, c)
-		}
-	})
-	c := w.Dial(lab.VIP4, 7000)
-	w.Must(c.Send("a job"), c.CloseWrite())
-	w.Until("the acknowledgement of the job", func() error { return wantAcknowledged(c) })
-	close(isSent)
-	if rest, err := io.ReadAll(c); err != nil || len(rest) > 0 {
-		t.Fatalf("the client gets %q and %v, want only the FIN", rest, err)
+	for name, servers := range map[string]jobServers{"close": {}, "greeting and shutdown": {greeting: "ready\n", shutsDown: true}} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			servers.reads = map[string]int{"s1": len("a job"), "s2": 1}
+			w, c := servers.send(t, "a job")
+			if rest, err := io.ReadAll(c); err != nil || string(rest) != servers.greeting {
+				t.Fatalf("the client gets %q and %v, want %q and the FIN", rest, err, servers.greeting)
+			}
+			if s := w.Service("svc"); !world.HasAll(s.Unprotected, []string{"s2 is diverged", "may not have read"}) {
+				t.Errorf("the job is confirmed, and the status says %q", s.Unprotected)
+			}
+			w.Must(c.Close())
+			time.Sleep(3 * time.Second) // the daemon also judges each connection once more after its end
+			w.WaitStates("s1 up, s2 diverged")
+			w.Operate("server", "ready", "s2", "--yes")
+			w.WaitStates("s1 up, s2 up")
+		})
 	}
-	if s := w.Service("svc"); !world.HasAll(s.Unprotected, []string{"s2 is diverged", "may not have read"}) {
-		t.Errorf("the job is confirmed, and the status says %q", s.Unprotected)
+}
+
+// TestSeparateLineEndCostsNoServer lets only the primary read the line end after a job.
+func TestSeparateLineEndCostsNoServer(t *testing.T) {
+	t.Parallel()
+	w, c := jobServers{reads: map[string]int{"s1": len("a job\r\n"), "s2": len("a job")}}.send(t, "a job", "\r\n")
+	if _, err := io.ReadAll(c); !errors.Is(err, syscall.ECONNRESET) {
+		t.Fatalf("the client gets %v, want a reset, because the backup may lack the job", err)
 	}
-	w.Must(c.Close())
-	time.Sleep(3 * time.Second) // the daemon also judges each connection once more after its end
-	w.WaitStates("s1 up, s2 diverged")
-	w.Operate("server", "ready", "s2", "--yes")
+	w.WaitFinding(status.Unverified, partialWrite)
 	w.WaitStates("s1 up, s2 up")
 }
 

@@ -91,6 +91,13 @@ func (s *RuntimeSettings) SetLease(service uint16, until uint64) error {
 	return nil
 }
 
+// SetAwaitsRequest tells the data plane whether a stateful service's servers are known to send no greeting.
+func (s *RuntimeSettings) SetAwaitsRequest(service uint16, on bool) {
+	if published := &s.globals.AwaitsRequest[service&maxID]; *published != conn.Flag(on) { // all CPUs read this memory
+		*published = conn.Flag(on)
+	}
+}
+
 // SetRefusing makes the data plane reset all connections of a service, each at its next packet or command. SetActive cancels this.
 func (s *RuntimeSettings) SetRefusing(service uint16, on bool) {
 	s.globals.Refuses[service&maxID] = conn.Flag(on)

@@ -36,6 +36,8 @@ import (
 
 const (
 	keepAliveEvery = time.Second
+	// greetingTime is how long a program may take to greet a new connection.
+	greetingTime = 800 * time.Millisecond
 	// overlap is how long an older connection must outlive the handshake of a new connection to prove that both belong to the same
 	// process. It covers the retransmission of a crashed program's FIN.
 	overlap = 300 * time.Millisecond

@@ -313,3 +313,26 @@ func TestGapOfOldConnections(t *testing.T) {
 		}
 	}
 }
+
+func TestWatchShowsGreeting(t *testing.T) {
+	t.Parallel()
+	p := newProgram(t, func(openedAt time.Time) time.Time { return openedAt.Add(time.Hour) })
+	if NewMonitor(&catalog.Service{Config: &configs.Service{}}, MonitorFuncs{}).AwaitRequests() {
+		t.Error("servers that nobody watches are known to send no greeting")
+	}
+	m, _ := watchProgram(t, p)
+	await := func(want bool) {
+		t.Helper()
+		for began := time.Now(); m.AwaitRequests() != want; time.Sleep(10 * time.Millisecond) {
+			if time.Since(began) > 30*time.Second {
+				t.Fatalf("the server is known to send no greeting: %v", !want)
+			}
+		}
+	}
+	await(true)
+	p.mu.Lock()
+	_, err := io.WriteString(p.conns[0], ">")
+	p.mu.Unlock()
+	labtest.Must(t, err)
+	await(false)
+}

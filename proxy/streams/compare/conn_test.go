@@ -518,3 +518,20 @@ func TestBoundaryBeforeMark(t *testing.T) {
 	s = play(len(response) + 1)
 	s.wantDifference(s.decide(0), conn.ProofDiffers)
 }
+
+func TestRecheckReleasesFIN(t *testing.T) {
+	s := newScript(t, Config{Strict: true})
+	s.compareEvent.From, s.compareEvent.RecheckAfter = conn.Client, 50*time.Millisecond
+	s.conn.Observe(&s.compareEvent)
+	for _, after := range []time.Duration{0, 40 * time.Millisecond} {
+		if r := s.decide(after); r.Verdict != nil || !r.Again {
+			t.Fatalf("the result before the recheck is due is %+v", r)
+		}
+	}
+	if r := s.decide(20 * time.Millisecond); r.Verdict == nil || r.Verdict.Kind != conn.CommandRecheck {
+		t.Fatalf("the result when the recheck is due is %+v", r)
+	}
+	if r := s.decide(time.Second); r.Verdict != nil || r.Again {
+		t.Errorf("the result after the recheck is %+v", r)
+	}
+}

@@ -46,7 +46,8 @@ struct compare_event {
 	__u8 begins_exchange;    /* the segment is the first one of a request, and no earlier response is known to be incomplete */
 	__u8 lacks_bytes;        /* a server has sent bytes beyond its contiguous end: a segment was lost, or the store had no room */
 	__u8 may_have_discarded; /* see may_have_discarded() */
-	__u8 padding[4];
+	__u8 recheck_after;      /* if not 0: the client's FIN waits for a COMMAND_RECHECK, which is due in so many ms */
+	__u8 padding[3];
 };
 
 /* payload_end returns the number after the payload, including any remainder that the gate cut off and stored. */
@@ -97,6 +98,12 @@ INLINE struct range context_copy(const struct conn *c, const struct step *s)
  * need to ask them unless bytes are being held. */
 INLINE bool awaits_confirmation(const struct conn *c) { return is_unconfirmed(c) && (gate_holds(c) || is_splicing(c)); }
 
+/* delays_fin reports whether the client's FIN waits only for a moment. Without the daemon, it waits until a server repeats its FIN. */
+INLINE bool delays_fin(const struct conn *c, const struct step *s)
+{
+	return s->policy.stateful && !c->sent.closed && have_closed_alike(c) && may_reset_follow(c, s);
+}
+
 /* needs_daemon reports whether the client waits for bytes that only the daemon can prove or return. */
 INLINE bool needs_daemon(const struct conn *c, const struct step *s)
 {
@@ -136,7 +143,7 @@ FUNCTION report_comparison(struct conn *c, struct step *s)
 
 	if (s->found.disputed || (is_news && needs_daemon(c, s)))
 		effects->report = REPORT_NOW;
-	else if (has_copy || is_verdict || (is_news && awaits_verdict) || shows_progress)
+	else if (has_copy || is_verdict || (is_news && awaits_verdict) || shows_progress || delays_fin(c, s))
 		effects->report = REPORT_LATER;
 	return 0;
 }
@@ -196,7 +203,8 @@ INLINE void describe_step(const struct conn *c, const struct step *s, struct com
 	comparison->requested = data_requested(c);
 	comparison->turn = c->client.turn;
 	comparison->seems_abandoned = seems_abandoned(c, s);
-	comparison->may_have_discarded = may_have_discarded(c);
+	comparison->may_have_discarded = may_have_discarded(c, s);
+	comparison->recheck_after = delays_fin(c, s) ? backup_leg(c)->closed_at + RESET_FOLLOWS - s->now : 0;
 	comparison->is_abandoned = c->proof.is_abandoned;
 	comparison->begins_exchange = begins_exchange(c, s);
 }

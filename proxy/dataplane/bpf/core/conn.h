@@ -170,7 +170,7 @@ struct client {
 	__u8 lacks_syn_ack;  /* it has been sent the SYN-ACK and has not acknowledged it */
 	__u8 is_ambiguous;   /* it has sent a segment that two servers may treat differently; see record_ambiguity() */
 	__u8 ends_with_data; /* it has sent a byte of data with the number before snd_nxt */
-	__u8 padding;
+	__u8 has_line_end;   /* its last data followed other data, in a segment of at most LINE_END bytes */
 };
 
 /* What the data plane has sent to the client. The client relies on all of it.
@@ -482,7 +482,8 @@ struct conn {
 	__u8 changes;         /* failover.h: how often the primary has changed, at most 255 */
 	__u8 spare;           /* handshake.h: bit l means that leg l replaces the other leg if that cannot connect */
 	__u8 waits;           /* progress.h: a timeout is running, so the daemon must send COMMAND_RECHECK */
-	__u8 padding[4];
+	__u8 aborted;         /* leg.h: bit l means that leg l's RST, if it has one, came from a program that closed its socket */
+	__u8 padding[3];
 	struct proof proof;         /* proof.h */
 	struct delivered delivered; /* delivered.h */
 	struct taps taps;           /* tap.h */

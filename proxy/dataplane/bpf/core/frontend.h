@@ -69,6 +69,7 @@ INLINE void record_turn(struct conn *c, struct step *s)
 {
 	struct client *client = &c->client;
 
+	client->has_line_end = s->in.len <= LINE_END && s->in.seq != first_request(c);
 	if (!client->unanswered)
 		client->request = client->snd_nxt;
 	client->unanswered = s->found.is_turn = 1;

@@ -24,6 +24,7 @@
 
 #define REORDERING 15              /* how long a gap at the client is attributed to reordering */
 #define FIN_FOLLOWS 20             /* a FIN this soon after a response marks the end of that response */
+#define RESET_FOLLOWS 50           /* a program that shuts a socket down and then closes it does both within this time */
 #define ACK_TIMEOUT 150            /* how long to wait for a server's ACK before probing the server */
 #define PROBE_EVERY 1000           /* probe interval after an unanswered probe */
 #define LONG_ROUND_TRIP 300        /* longer than the round trip to nearly any client */
@@ -47,6 +48,7 @@
 #define DUP_THRESH 3     /* segments after a gap that make a sender retransmit: RFC 6675, 2 */
 #define CLOCK_MARGIN 200 /* ticks by which the timestamps that the client sees jump ahead at a failover */
 
+#define LINE_END 4               /* the longest write that counts as a line end: CR LF, and an empty line */
 #define DEFAULT_MSS 536          /* assumed if a SYN has no MSS option: RFC 9293, 3.7.1 */
 #define MAX_OPTIONS 40           /* maximum size of TCP options, by which a full segment can fall short of the MSS */
 #define MAX_HEADER 128           /* longer than any PROXY header that the gateway sends */

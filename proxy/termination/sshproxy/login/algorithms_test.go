@@ -45,18 +45,21 @@ func TestCipherDependsOnClient(t *testing.T) {
 	b := newFixture(t, "s1", "s2")
 	b.startSSHD("", b.servers...)
 	g := b.startGateway(func(g *gateway) { g.prepare = func(a *login.Acceptor) { a.WaitForAlgorithms(time.Minute) } })
-	cipherOf := func(ciphers ...string) string {
+	cipherOf := func(version string, ciphers ...string) string {
 		config := b.keys.ClientConfig()
-		config.Ciphers = ciphers
+		config.ClientVersion, config.Ciphers = version, ciphers
 		c := must(b.dial(g.address, config))
 		defer c.Close()
 		return c.Conn.(ssh.AlgorithmsConnMetadata).Algorithms().Read.Cipher
 	}
 	const chacha, ctr, gcm = ssh.CipherChaCha20Poly1305, ssh.CipherAES128CTR, ssh.CipherAES256GCM
 	for want, list := range map[string][]string{gcm: {chacha, ctr, gcm}, chacha: {chacha, ctr}, ctr: {ctr}} {
-		if got := cipherOf(list...); got != want {
+		if got := cipherOf("SSH-2.0-OpenSSH_9.2", list...); got != want {
 			t.Errorf("a client with %q uses %s, want %s", list, got, want)
 		}
+	}
+	if got := cipherOf("SSH-2.0-PuTTY_Release_0.78", ctr, gcm); got != ctr {
+		t.Errorf("PuTTY uses %s, want its first choice", got)
 	}
 }
 

@@ -1,6 +1,7 @@
 package login
 
 import (
+	"bytes"
 	"io"
 	"slices"
 	"time"
@@ -9,7 +10,7 @@ import (
 	"golang.org/x/sys/cpu"
 )
 
-// This file steers clients to the cipher that costs the worker least. SSH uses the first cipher in the client's list that the server
+// This file steers OpenSSH to the cipher that costs the worker least. SSH uses the first cipher in the client's list that the server
 // offers too. OpenSSH lists ChaCha20 and AES-CTR first, which take two to three times as long in Go as AES-GCM.
 
 // offerTimeout limits the wait for a client's algorithms. Most clients send them as soon as they have the gateway's version. A client
@@ -19,14 +20,18 @@ const offerTimeout = 50 * time.Millisecond
 // hasQuickGCM is true if the processor has instructions for AES-GCM.
 var hasQuickGCM = cpu.X86.HasAES && cpu.X86.HasPCLMULQDQ || cpu.ARM64.HasAES && cpu.ARM64.HasPMULL
 
-// peekAlgorithms returns the client's algorithms if they arrive in time. The SSH library later reads the same bytes, and reports what
-// is wrong with them.
+// peekAlgorithms returns the client's algorithms if they arrive in time, and if the client is OpenSSH. Another client may not accept
+// each cipher that it lists: PuTTY also lists those that it uses only after a warning, and in batch mode it then refuses to log in.
+// The SSH library later reads the same bytes, and reports what is wrong with them.
 func (c *preAuthConn) peekAlgorithms(timeout time.Duration) (client keyExchangeInit) {
 	_ = c.SetReadDeadline(time.Now().Add(timeout))
 	defer func() { _ = c.SetReadDeadline(time.Time{}) }()
 	_, err := io.WriteString(c, versionLine)
 	c.hasSentVersion = true
 	if err != nil || client.parse(io.TeeReader(c.Conn, &c.early)) != nil {
+		return keyExchangeInit{}
+	}
+	if isOpenSSH := bytes.HasPrefix(c.early.Bytes(), []byte("SSH-2.0-OpenSSH")); !isOpenSSH {
 		return keyExchangeInit{}
 	}
 	return client

@@ -4,7 +4,6 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
-	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -53,7 +52,7 @@ type channel struct {
 	wantsPTY     bool
 	hasProgram   bool // the client has requested a shell, command or subsystem
 	isSFTP       bool
-	runsRsync    bool // in either direction
+	copier       copier
 	mayBeUndone  bool // a server's state has changed since the last data; see repeatDrift
 	started      bool // data flows
 	owesDrift    bool // driftedLine must be sent to the client
@@ -167,7 +166,7 @@ func (ch *channel) driveSide(i int) {
 	isClosed := s.requests == nil && ch.client != nil
 	if !s.reading && (ch.started || isClosed) {
 		s.reading = true
-		isSFTP, isRsync := ch.isSFTP, ch.upload.isRsync
+		isSFTP, isRsync := ch.isSFTP, ch.copier.isRsyncUpload()
 		for stream := range tee.Streams {
 			ch.conn.spawn(func() { ch.readOutput(i, stream, isSFTP, isRsync) })
 		}
@@ -408,22 +407,17 @@ func (ch *channel) startProgram(request, argument string) {
 	}
 	ch.hasProgram = true
 	ch.isSFTP = request == "subsystem" && argument == "sftp"
-	ch.upload.isCommand = request == "exec" && receivesFiles(argument)
-	ch.runsRsync = request == "exec" && isRsync(argument)
-	ch.upload.isRsync = ch.upload.isCommand && ch.runsRsync
+	if request == "exec" {
+		ch.copier = copierOf(argument)
+	}
 	switch {
 	case ch.isSFTP:
 		ch.tee.SetFramed()
 	case ch.wantsPTY:
 		ch.tee.SetTerminal()
-	case request == "shell", request == "exec" && bareShell.MatchString(argument):
-		ch.tee.SetShell()
 	}
 	ch.start()
 }
-
-// bareShell matches a command that only starts a shell, which then reads its commands from the client.
-var bareShell = regexp.MustCompile(`^\s*(?:(?:exec|sudo)\s+)?(?:\S*/)?(?:a|ba|da|k|z|c|tc|fi)?sh(?:\s+(?:-[^c\s]*|--[\w-]+))*\s*$`)
 
 // start begins forwarding the client's data. The SSH library delivers data and requests separately, so data forwarded any
 // earlier could overtake the request that starts the program.

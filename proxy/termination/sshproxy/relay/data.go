@@ -95,6 +95,9 @@ func (ch *channel) addData(data []byte) {
 	now := time.Now()
 	if !ch.tee.HasData() {
 		ch.upload.firstByte = data[0]
+		if ch.beginsTransfer(data) {
+			ch.tee.SetTransfer()
+		}
 	}
 	ch.repeatDrift()
 	c.fromClient += uint64(len(data))

@@ -93,12 +93,12 @@ func (ch *channel) haveFailedDifferently() bool {
 // isOutputEvidence reports whether different outputs suggest different data. Unless the servers keep data, a command without
 // input is assumed to be a query, such as `uptime`.
 //
-// The output of rsync has a random seed, so it always differs. A download changes nothing, and checkUpload judges an upload,
-// provided that both outputs could be parsed.
+// The output of rsync has a random seed, so it always differs. A download or a dry run changes nothing, and checkUpload judges
+// an upload, provided that both outputs could be parsed.
 func (ch *channel) isOutputEvidence() bool {
-	if ch.runsRsync {
+	if ch.copier.isRsync && ch.copier.isLast {
 		isParsed := ch.upload.requests[0] != nil && ch.upload.requests[1] != nil
-		return ch.upload.isRsync && ch.tee.Done() && !isParsed
+		return ch.copier.receives && ch.tee.Done() && !isParsed
 	}
 	return ch.conn.options.KeepsData || ch.tee.HasData()
 }

@@ -314,15 +314,6 @@ func TestRsyncRequestsInVain(t *testing.T) {
 	}
 }
 
-func TestReceivesFiles(t *testing.T) {
-	for command, want := range map[string]bool{"scp -t .": true, "/bin/scp -v -rt -- a": true, "scp -f t": false, "": false,
-		"rsync --server -a . x": true, "rsync --server --sender -a . x": false, "ls -t": false} {
-		if receivesFiles(command) != want {
-			t.Errorf("%q: want %v", command, want)
-		}
-	}
-}
-
 func TestLocalTunnelSurvives(t *testing.T) {
 	b := newFixture(t, 2, never)
 	client, servers := b.open(b.client, "direct-tcpip", tunnelTo("127.0.0.1"), b.servers[:]...)

@@ -2,9 +2,6 @@ package relay
 
 import (
 	"io"
-	"path"
-	"slices"
-	"strings"
 
 	"sttcp/proxy/termination/sshproxy/rsync"
 	"sttcp/proxy/termination/sshproxy/sftp"
@@ -16,31 +13,11 @@ const maxPreamble = 8 << 10
 
 // upload is what is known about the files that a channel sends to the servers.
 type upload struct {
-	isCommand bool                        // the program is scp or rsync, and is receiving files
-	writes    [tee.Legs]sftp.WriteCounter // of SFTP
-	reports   [tee.Legs]driftReport
+	writes  [tee.Legs]sftp.WriteCounter // of SFTP
+	reports [tee.Legs]driftReport
 
-	isRsync   bool
 	firstByte byte                          // first byte of the client's data; for rsync, the protocol version
 	requests  [tee.Legs]*rsync.FileRequests // nil until a leg's whole output has been parsed as rsync's
-}
-
-// receivesFiles reports whether a command is the receiving end of scp or rsync.
-func receivesFiles(command string) bool {
-	words := strings.Fields(command)
-	if len(words) == 0 {
-		return false
-	}
-	if path.Base(words[0]) == "scp" {
-		return slices.ContainsFunc(words, func(w string) bool { return w[0] == '-' && strings.Trim(w, "-dprvq") == "t" })
-	}
-	return isRsync(command) && !slices.Contains(words, "--sender")
-}
-
-// isRsync reports whether a command is the server's end of rsync.
-func isRsync(command string) bool {
-	words := strings.Fields(command)
-	return slices.Contains(words, "--server") && path.Base(words[0]) == "rsync"
 }
 
 // readRequests offers the output of a receiving rsync, until it ends or cannot be understood.
@@ -90,6 +67,9 @@ func (ch *channel) checkUpload() {
 
 // hasMissed reports whether server i has permanently missed uploaded data that the other server has stored.
 func (ch *channel) hasMissed(i int) bool {
+	if ch.tee.MayHoldPartialFile(i) {
+		return true
+	}
 	isOver := !ch.tee.Live(i)
 	if ch.isSFTP {
 		own, other := &ch.upload.writes[i], &ch.upload.writes[1-i]
@@ -98,7 +78,7 @@ func (ch *channel) hasMissed(i int) bool {
 	if ch.lacksRequestedFile(i) {
 		return true
 	}
-	if !ch.upload.isCommand || !isOver || ch.tee.EndOf(i) == tee.Succeeded {
+	if !ch.copier.receives || !isOver || ch.tee.EndOf(i) == tee.Succeeded {
 		return false
 	}
 	otherHasMore := ch.tee.Fed(1-i) > ch.tee.Fed(i)+maxPreamble

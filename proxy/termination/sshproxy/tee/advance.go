@@ -43,33 +43,47 @@ func (t *Tee) Advance(now time.Time) {
 	t.track(&t.behindSince, backup.live && (lacksOutput || t.backupHoldsUpClient()))
 }
 
-// checkBackup drops a backup that is dead or silent, or that cannot follow a dialogue.
+// checkBackup starves a backup that cannot follow a dialogue, and drops a backup that is dead, silent or waiting in vain.
 //
 // A program that cannot write its output may stop reading. If the backup has more output than the primary, it could wait for
 // the primary, which waits for the client, which waits for the backup. To break this deadlock, the outputs are treated as
 // different.
 func (t *Tee) checkBackup() {
 	primary, backup := t.roles()
-	primaryHasFailed := primary.isSilent || primary.hasDied()
-	if backup.hasDied() || t.hasLostDialogue() || backup.isSilent && !primaryHasFailed {
-		backup.drop()
-	}
-	waitsForPrimary := t.backupHoldsUpClient() && backup.holdsOutput() && !t.isWriting() && !primaryHasFailed
+	isBlocked := backup.holdsOutput() && backup.hasUnsentInput()
+	waitsForPrimary := isBlocked && t.backupHoldsUpClient() && !t.isWriting() && !primary.hasFailed()
 	if t.track(&t.blockedSince, waitsForPrimary) && t.elapsed(t.blockedSince, t.lagLimit) {
 		t.recordDifference()
 		backup.discard(t.now, Stdout)
 		backup.discard(t.now, Stderr)
 	}
+	if t.hasLostDialogue() {
+		t.starve()
+	}
+	if backup.hasDied() || t.backupWaitsInVain() || backup.isSilent && !primary.hasFailed() {
+		backup.drop()
+	}
 }
 
-// hasLostDialogue reports whether data waits for a backup that will never get it: its output differs, or has stopped short of
-// what the client had seen. Until then a command without input can run to its end on the backup, whatever it prints.
+// hasLostDialogue reports whether data waits for a backup that will never get it: its output differs, or has been shorter or
+// longer than the primary's for too long. Without a terminal the tee waits much longer, because the backup would become stale.
 func (t *Tee) hasLostDialogue() bool {
 	_, backup := t.roles()
 	if len(backup.paced) == 0 || !t.needsEqualOutput(backup.paced[0]) {
 		return false
 	}
-	return t.differs || t.elapsed(latest(backup.paced[0].at, backup.progressAt), t.lagLimit)
+	timeout := TimeoutFactor * t.lagLimit
+	if t.terminal {
+		timeout = t.lagLimit
+	}
+	return t.differs || t.elapsed(latest(backup.paced[0].at, backup.progressAt), timeout)
+}
+
+// backupWaitsInVain reports whether a starved program seems to need its input. It has a moment to exit, because clients also send
+// input that nobody reads, as in `yes | ssh host uptime`. A terminal is kept, so that a job there can run to its end.
+func (t *Tee) backupWaitsInVain() bool {
+	_, backup := t.roles()
+	return backup.isStarved() && !t.terminal && !backup.hasExited() && t.elapsed(backup.starvedAt, t.lagLimit/4)
 }
 
 // backupHoldsUpClient reports whether only the backup's full queue keeps the client from sending.
@@ -108,10 +122,12 @@ func (t *Tee) checkPrimary() {
 }
 
 // exitWaitsForBackup reports whether the primary's program has exited and the backup's program has not. If the client learned
-// of the exit, its next command could overtake this one on the backup. A tunnel has no program that exits.
+// of the exit, its next command could overtake this one on the backup. A tunnel has no program that exits, and the shell of a
+// starved terminal never gets the command to exit.
 func (t *Tee) exitWaitsForBackup() bool {
 	primary, backup := t.roles()
-	return primary.hasExited() && backup.live && backup.end == Running
+	isStarvedTerminal := t.terminal && backup.isStarved()
+	return primary.hasExited() && backup.live && backup.end == Running && !isStarvedTerminal
 }
 
 // exitTimeout returns how long an exit status waits for a backup that makes no progress. The wait is short for a person at a
@@ -167,7 +183,7 @@ func (t *Tee) passOnDeath() {
 func (t *Tee) readiness() failoverReadiness {
 	primary, backup := t.roles()
 	switch {
-	case !backup.live:
+	case !backup.live, backup.isStarved():
 		return unable
 	case t.eof && !backup.isAtEOF() && !t.differs:
 		return catchingUp // the backup must end where the client's output ended
@@ -228,8 +244,12 @@ func (t *Tee) finish() {
 }
 
 // timeToFinish returns how long a server may go without progress after the channel has ended for the client. A command that the
-// other server has finished is given at least Grace, unless it may be waiting for input that will never come.
+// other server has finished is given at least Grace, unless it may be waiting for input that will never come. A
+// starved terminal only gets the time by which a backup may lag.
 func (t *Tee) timeToFinish(leg int) time.Duration {
+	if t.legs[leg].isStarved() {
+		return t.lagLimit
+	}
 	mayAwaitInput := t.hasOpenInput() || t.terminal && t.hasData // no EOF reaches a terminal's program
 	if t.legs[1-leg].hasExited() && !mayAwaitInput && !t.legs[leg].gotClose {
 		return max(Grace, TimeoutFactor*t.lagLimit)
@@ -243,7 +263,12 @@ func (l *leg) hasExited() bool { return l.end == Succeeded || l.end == Failed }
 
 func (l *leg) hasDied() bool { return l.end == Killed || l.end == Lost }
 
-func (l *leg) isInterrupted() bool { return l.isCut || l.end == Lost }
+// hasFailed reports whether the program has died, or its server has stopped answering.
+func (l *leg) hasFailed() bool { return l.hasDied() || l.isSilent }
+
+func (l *leg) isInterrupted() bool {
+	return l.isCut || l.end == Lost || l.isStarved() && !l.hasExited()
+}
 
 // drop stops using a leg and frees its queues.
 func (l *leg) drop() {

@@ -17,15 +17,17 @@
 //     with more output than the primary can block on that output, and stop reading. After `lag.limit`, the tee breaks this
 //     deadlock: it treats the outputs as different, and discards the backup's output.
 //  2. The primary's output goes to the client at once, and the backup's output is compared by keyed checksums. Checksums can be
-//     compared only at equal lengths. So for a terminal or a shell, the tee also keeps the last 4 KiB of output, which tell a
-//     backup with a shorter prompt from a backup that is only slow.
+//     compared only at equal lengths. So the tee also keeps the last 4 KiB of output, which tell a backup with a shorter prompt
+//     from a backup that is only slow.
 //  3. The tee delays each input for the backup until the backup has sent the output that the client had seen before that input.
-//     Otherwise a slow backup could get a password before its prompt. The delay ends after `lag.limit`; the client's EOF waits
-//     longer. A terminal or a shell is a dialogue, in which the input may refer to earlier output. There the backup gets data
-//     only if its checksum at that position is equal. After a difference, or after `lag.limit` without progress, the tee drops
-//     the backup when the next data is due. So a command that reads no more input still runs to its end on both servers. With
-//     `boundary: turn`, a backup whose output differs gets the input after 50 ms of silence, if that output is long enough or
-//     ends with the same two bytes as the client's. So `app9$ ` passes for `app10$ `, but not for `Password: `.
+//     Otherwise a slow backup could get a password before its prompt. Any channel may be a dialogue, in which the input refers to
+//     earlier output. So the backup gets data only if its checksum at that position is equal. Without a terminal, the data also
+//     waits while the backup has output that the primary lacks. After a difference, or after 16 times `lag.limit` without progress
+//     (`lag.limit` at a terminal), the tee starves the backup when the next data is due; see below. So a command that gets no more
+//     data still runs to its end on both servers. Only a file transfer, or a channel with `boundary: turn`, gets data after a
+//     difference. Their delay ends after `lag.limit`; the client's EOF waits longer. With `boundary: turn`, a terminal whose output
+//     differs gets the input after 50 ms of silence, if that output is long enough or ends with the same two bytes as the
+//     client's. So `app9$ ` passes for `app10$ `, but not for `Password: `.
 //  4. The backup can replace the primary only when its output has reached the client's position, with equal checksums and equal
 //     responses to requests. With `boundary: turn`, a terminal's comparison restarts at each input, and the backup takes over
 //     even if the outputs differ.
@@ -47,4 +49,14 @@
 //  9. If the gateway, and not the client, has closed the channel, the backup gets no EOF, because the client may have had more
 //     input. The backup has an hour to finish a command that the primary has finished, or 16 times `lag.limit` if it may be
 //     waiting for input.
+//
+// # A starved backup
+//
+// A starved backup gets no more input, not even the EOF, and never takes over. The tee discards its output.
+//
+// A terminal stays open until `lag.limit` after the client's session has ended, because a hangup would stop a job halfway.
+//
+// Any other program may be storing its input, as in `hostname; cat >file`, and nothing on the wire distinguishes that from a shell.
+// Unless the program exits within a quarter of `lag.limit`, and like the primary's, the tee drops it by rule 6, and its server
+// becomes stale. The client's exit status waits for that decision.
 package tee

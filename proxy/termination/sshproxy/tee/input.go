@@ -86,7 +86,7 @@ func (t *Tee) Add(now time.Time, in *Input) {
 		primary.lanes[in.InputQueue].bytes += in.Size + inputOverhead
 		primary.makeReady(in)
 	}
-	if backup.live {
+	if backup.live && !backup.isStarved() {
 		backup.lanes[in.InputQueue].bytes += in.Size + inputOverhead
 		backup.paced = append(backup.paced, in)
 	}
@@ -163,7 +163,7 @@ func (t *Tee) mayRelease(in *Input) bool {
 	reached := backup.hasReached(in.seen)
 	switch {
 	case t.needsEqualOutput(in):
-		return reached && !t.differs // hasLostDialogue bounds the wait
+		return reached && !t.differs && !t.backupHasExtraOutput() // hasLostDialogue bounds the wait
 	case in.Ends && !reached && !t.terminal:
 		return t.elapsed(latest(in.at, latest(backup.readAt, backup.progressAt)), t.patienceBeforeEnd())
 	case t.differs && t.comparison != byTurns, reached && !t.differs:
@@ -180,6 +180,21 @@ func (t *Tee) mayRelease(in *Input) bool {
 // needsEqualOutput reports whether the backup may get an input only after it has sent exactly what the client had seen.
 func (t *Tee) needsEqualOutput(in *Input) bool {
 	return t.comparison == asDialogue && in.InputQueue == Data && in.Size > 0
+}
+
+// starve stops the backup's input for good, including the EOF and the close, which would make a partial file look complete. The
+// backup's program continues, and its output is discarded.
+func (t *Tee) starve() {
+	_, backup := t.roles()
+	for _, in := range backup.paced {
+		backup.lanes[in.InputQueue].bytes -= in.Size + inputOverhead
+	}
+	backup.paced = nil
+	backup.starvedAt = t.now
+	backup.progressAt = t.now
+	t.differs = true
+	backup.discard(t.now, Stdout)
+	backup.discard(t.now, Stderr)
 }
 
 // patienceBeforeEnd returns how long the client's EOF is withheld from a lagging backup that makes no progress. An early EOF
@@ -202,7 +217,12 @@ func (l *leg) makeReady(in *Input) {
 	l.lanes[in.InputQueue].ready = append(l.lanes[in.InputQueue].ready, in)
 }
 
+func (l *leg) isStarved() bool { return !l.starvedAt.IsZero() }
+
 func (l *leg) hasInput() bool { return l.lanes[Data].bytes+l.lanes[Requests].bytes > 0 }
+
+// hasUnsentInput reports whether the server, and not the tee, holds up some input.
+func (l *leg) hasUnsentInput() bool { return len(l.lanes[Data].ready)+len(l.lanes[Requests].ready) > 0 }
 
 func (l *leg) isFull() bool {
 	return l.lanes[Data].bytes >= QueueLimit || l.lanes[Requests].bytes >= QueueLimit

@@ -7,7 +7,7 @@ import (
 )
 
 const (
-	// recentLimit is how many of the latest bytes of an output the tee keeps for a terminal or shell.
+	// recentLimit is how many of the latest bytes of an output the tee keeps.
 	recentLimit = 4 << 10
 	// endingLength is the number of last bytes, such as "$ " or ": ", by which the tee tells one kind of prompt from another.
 	endingLength = 2
@@ -41,10 +41,9 @@ type output struct {
 	unordered uint64
 	held      OutputChunk // offered by the caller, but not consumed yet
 	drained   bool
-	// recent holds the bytes just before count, if keepsRecent is set. Checksums cannot tell whether a shorter output is different
-	// or only late, so without these bytes each shorter prompt would cost a wait of lag.limit.
-	recent      []byte
-	keepsRecent bool
+	// recent holds the bytes just before count. Checksums cannot tell whether a shorter output is different or only late, so
+	// without these bytes each shorter prompt would cost a wait of lag.limit.
+	recent []byte
 }
 
 // outputPosition identifies the output so far, by its length and checksum.
@@ -137,6 +136,23 @@ func (t *Tee) isBehind() bool {
 		backup.outputs[Stderr].count < primary.outputs[Stderr].count
 }
 
+// backupHasExtraOutput reports whether the backup has sent output that the primary has not begun to send. The backup may only be
+// ahead, or it may be reporting that a `cd` has failed which succeeded silently on the primary. At a terminal, the next prompt
+// reveals that difference. A primary that has failed will send no more, and the backup needs its input to take over.
+func (t *Tee) backupHasExtraOutput() bool {
+	primary, backup := t.roles()
+	if t.terminal || primary.hasFailed() {
+		return false
+	}
+	for s := range Streams {
+		primaryHasMore := primary.outputs[s].count > backup.outputs[s].count || primary.outputs[s].holds() || t.writing[s]
+		if backup.outputs[s].holds() && !primaryHasMore {
+			return true
+		}
+	}
+	return false
+}
+
 // backupEndsLike reports whether each output of the backup has reached a position of the client, or ends with the same bytes.
 func (t *Tee) backupEndsLike(seen [Streams]outputPosition) bool {
 	primary, backup := t.roles()
@@ -198,9 +214,9 @@ func (o *output) consume(n int) {
 	compared := o.compared()
 	_, _ = o.sum.Write(compared[:n]) // never fails
 	o.count += int64(n)
-	if o.keepsRecent {
-		o.recent = lastBytes(append(o.recent, lastBytes(compared[:n], recentLimit)...), recentLimit)
-	}
+	added := lastBytes(compared[:n], recentLimit)
+	kept := lastBytes(o.recent, recentLimit-len(added))
+	o.recent = append(append(o.recent[:0], kept...), added...) // in place, or each download would keep the garbage collector busy
 	o.unordered += o.held.Unordered
 	if o.held.Key != nil || n == len(compared) {
 		o.held = OutputChunk{} // a part of a key remains only if the outputs differ

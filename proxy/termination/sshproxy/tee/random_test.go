@@ -43,6 +43,8 @@ type schedule struct {
 	victim  int
 	fault   string
 	stopped [Legs]bool
+
+	hungUpEarly bool // a working backup has lost its terminal during the session
 }
 
 // maxSteps lets more than twice TimeoutFactor times lag.limit pass, for which a client can wait for a backup that hangs.
@@ -69,9 +71,12 @@ func newSchedule(random *rand.Rand) *schedule {
 		output := s.outputs[1][random.IntN(int(Streams))]
 		output[random.IntN(len(output))], output[len(output)-1] = '!', '!'
 	}
-	if random.IntN(2) == 0 {
+	switch random.IntN(3) {
+	case 0:
 		s.hasTurns = !s.differ && random.IntN(2) == 0 // with equal outputs it is exact too
 		s.SetTerminal()
+	case 1:
+		s.SetTransfer()
 	}
 	s.holdsEOF = random.IntN(4) != 0
 	return s
@@ -104,6 +109,7 @@ func (s *schedule) run() {
 			s.read(leg, stream)
 		}
 		s.Advance(s.clock)
+		s.hungUpEarly = s.hungUpEarly || s.terminal && s.Result() == Open && s.IsCut(1) && !s.stopped[1]
 	}
 }
 
@@ -147,6 +153,9 @@ func (s *schedule) hasSentAllSeenBefore(n int) bool {
 }
 
 func (s *schedule) check() error {
+	if s.hungUpEarly {
+		return fmt.Errorf("s2 has lost its terminal before the session's end")
+	}
 	primary := s.Primary()
 	isSuccess := s.Result() == Complete && s.EndOf(primary) == Succeeded
 	for stream, got := range s.got {
@@ -159,8 +168,13 @@ func (s *schedule) check() error {
 		if s.comparison == asDialogue && leg == 1 && primary == 0 && !s.hasSentAllSeenBefore(len(fed)) {
 			return fmt.Errorf("s2 has got input after a difference")
 		}
-		// A backup leaves a dialogue that it cannot follow.
-		mayLeave := s.comparison == asDialogue && leg == 1 && (s.differ || s.fault == "pauses" && s.victim == 1)
+		// A backup leaves a dialogue that it cannot follow. Only a terminal does not wait for the end of a pause.
+		isTooSlow := s.terminal && s.fault == "pauses" && s.victim == 1
+		mayLeave := s.comparison == asDialogue && leg == 1 && (s.differ || isTooSlow)
+		isBackupWithoutFault := leg == 1 && (s.victim == 0 || s.fault == "nothing")
+		if isBackupWithoutFault && isSuccess && !s.terminal && len(fed) < inputs && !s.MayHoldPartialFile(leg) {
+			return fmt.Errorf("s2 lacks input, and does not become stale")
+		}
 		isHealthy := !mayLeave && (leg != s.victim || s.fault == "nothing" || s.fault == "pauses")
 		if isHealthy && isSuccess && s.IsCut(leg) {
 			return fmt.Errorf("s%d is healthy, but its program was cut", leg+1)

@@ -57,11 +57,13 @@ const (
 type comparison uint8
 
 const (
-	// asStream: the backup cannot take over, but still gets the input, so that a differing greeting does not truncate an upload.
-	asStream comparison = iota
-	// asDialogue: the backup gets no more data either. The client's next command may name a folder that only the primary has
-	// printed, so `cd` would fail on the backup, and `rm *` would empty another folder.
-	asDialogue
+	// asDialogue: the backup cannot take over, and is starved: it gets no more input. Any program may be an interpreter. The client's
+	// next command may name a folder that only the primary has printed, so `cd` would fail on the backup, and `rm *` would empty
+	// another folder.
+	asDialogue comparison = iota
+	// asStream: the backup cannot take over, but still gets the input, so that a file's time or rsync's random seed does not truncate
+	// an upload.
+	asStream
 	// byTurns: the difference is forgotten at the client's next input.
 	byTurns
 )
@@ -73,8 +75,8 @@ type Config struct {
 	IsTunnel  bool // its ends are sockets, which have no exit status
 	// MayCloseAtEOF is set if the client may answer the EOF by closing the channel, although it wants the exit status.
 	MayCloseAtEOF bool
-	// HasTurns is set if the backup of a terminal or shell gets input after a difference. A terminal's comparison then restarts at
-	// each input, so that it can still fail over.
+	// HasTurns is set if the backup gets input after a difference. A terminal's comparison then restarts at each input, so that it
+	// can still fail over.
 	HasTurns bool
 	LagLimit time.Duration
 }
@@ -126,6 +128,7 @@ type leg struct {
 
 	readAt     time.Time // time of the last output
 	progressAt time.Time // when input was last released or sent, or output last caught up with the client's
+	starvedAt  time.Time // when the tee stopped this leg's input for good, or zero; see starve
 }
 
 // New returns the state of a channel that has not been opened on its servers yet.
@@ -133,6 +136,9 @@ func New(now time.Time, config Config) *Tee {
 	t := &Tee{now: now, lagLimit: config.LagLimit, isTunnel: config.IsTunnel, isAlone: !config.HasBackup, primary: config.Primary}
 	t.holdsEOF = config.MayCloseAtEOF && !config.IsTunnel
 	t.hasTurns = config.HasTurns
+	if t.hasTurns {
+		t.comparison = asStream
+	}
 	seed := maphash.MakeSeed()
 	for i := range t.legs {
 		l := &t.legs[i]
@@ -147,22 +153,17 @@ func New(now time.Time, config Config) *Tee {
 
 // SetTerminal marks the channel as a terminal.
 func (t *Tee) SetTerminal() {
-	t.SetShell()
 	t.terminal = true
 	if t.hasTurns {
 		t.comparison = byTurns
 	}
 }
 
-// SetShell marks the channel as a shell, whose input consists of commands.
-func (t *Tee) SetShell() {
-	if !t.hasTurns {
-		t.comparison = asDialogue
-	}
-	for i := range t.legs {
-		for s := range Streams {
-			t.legs[i].outputs[s].keepsRecent = true
-		}
+// SetTransfer records that the input belongs to a file transfer and holds no commands, so that the backup gets it after a difference
+// too. Call it before the first data. It has no effect on a terminal.
+func (t *Tee) SetTransfer() {
+	if !t.terminal {
+		t.comparison = asStream
 	}
 }
 
@@ -204,6 +205,15 @@ func (t *Tee) Live(leg int) bool { return t.legs[leg].live }
 // IsCut reports whether the tee has dropped a server whose program was still running. Closing the channel would tell the
 // program that its input is complete, so the caller closes the whole connection to that server instead.
 func (t *Tee) IsCut(leg int) bool { return t.legs[leg].isCut }
+
+// MayHoldPartialFile reports whether the tee has withheld input from a program that may have been storing it. Even a program that
+// got no data may have truncated a file. A program that has exited without the input, and like the primary's, did not need it.
+// What is typed at a terminal is not a file.
+func (t *Tee) MayHoldPartialFile(leg int) bool {
+	own, other := &t.legs[leg], &t.legs[1-leg]
+	hasExitedAlike := own.hasExited() && own.end == other.end
+	return own.isStarved() && !own.live && !hasExitedAlike && !t.terminal
+}
 
 // HasData reports whether the client has sent data.
 func (t *Tee) HasData() bool { return t.hasData }

@@ -135,9 +135,9 @@ func (f *fixture) do(line string) bool {
 	case "terminal":
 		f.SetTerminal()
 	case "turns":
-		f.hasTurns = true
-	case "shell":
-		f.SetShell()
+		f.Tee = New(f.clock, Config{HasBackup: true, MayCloseAtEOF: true, HasTurns: true, LagLimit: lagLimit})
+	case "transfer":
+		f.SetTransfer()
 	case "tunnel":
 		f.isTunnel, f.holdsEOF = true, false
 	case "paramiko":
@@ -198,6 +198,9 @@ func (f *fixture) String() string {
 		if drift := f.Drift(leg); drift != NoDrift {
 			state = append(state, fmt.Sprintf("s%d %s", leg+1, drifts[drift]))
 		}
+		if f.MayHoldPartialFile(leg) {
+			state = append(state, fmt.Sprintf("s%d partial file", leg+1))
+		}
 	}
 	return fmt.Sprintf("%s; client %q %q; s1 %q; s2 %q", strings.Join(state, ", "), f.got[Stdout], f.got[Stderr], f.fed[0], f.fed[1])
 }
@@ -236,8 +239,19 @@ func TestBackupFarBehind(t *testing.T) {
 			f.do(line)
 			f.settle()
 		}
-		if gotInput := len(f.fed[1]) > 0; f.Live(1) != isTwin || gotInput != isTwin {
-			t.Errorf("after the prompt %s, the backup is live: %v, and has received %q", prompt, f.Live(1), f.fed[1])
+		if gotInput := len(f.fed[1]) > 0; f.Protected() != isTwin || gotInput != isTwin {
+			t.Errorf("after the prompt %s, the backup can take over: %v, and has received %q", prompt, f.Protected(), f.fed[1])
+		}
+	}
+}
+
+func TestStarvedBackupDoesNotHoldUpClient(t *testing.T) {
+	f := newFixture()
+	for _, line := range []string{"terminal", "s1 prints one", "s2 prints two", "client floods", "client floods"} {
+		f.do(line)
+		f.settle()
+		if !f.HasRoom(Data) {
+			t.Fatalf("after %q, the client cannot send: %v", line, f)
 		}
 	}
 }

@@ -222,8 +222,8 @@ virtual_ips:  # (none)
         # comparison restarts, so that the backup is usable again. `http` means after the response to a safe HTTP/1 request, such
         # as `GET`. `turn` means when the client next sends data. `none` means never, and the backup then gets no more input.
         # Use `turn` only if no request depends on an earlier response: otherwise the backup executes requests that refer to the
-        # primary's names and ids. With `ssh`, `turn` applies to terminals. A stateful service has no boundaries, and a stateless
-        # service with one leg refuses the key.
+        # primary's names and ids. With `ssh`, `turn` lets every program get input after a difference, but only a terminal can then
+        # fail over. A stateful service has no boundaries, and a stateless service with one leg refuses the key.
         # Default: `http` with `protocol: http`; otherwise `none`
         # Example: boundary: turn
         boundary: http  # (none)

@@ -183,7 +183,7 @@ func (t *Tee) passOnDeath() {
 func (t *Tee) readiness() failoverReadiness {
 	primary, backup := t.roles()
 	switch {
-	case !backup.live, backup.isStarved():
+	case !backup.live:
 		return unable
 	case t.eof && !backup.isAtEOF() && !t.differs:
 		return catchingUp // the backup must end where the client's output ended

@@ -192,7 +192,7 @@ func (t *Tee) starve() {
 	backup.paced = nil
 	backup.starvedAt = t.now
 	backup.progressAt = t.now
-	t.differs = true
+	t.differs = true // so it never takes over, even if it was only late
 	backup.discard(t.now, Stdout)
 	backup.discard(t.now, Stderr)
 }

@@ -255,3 +255,16 @@ func TestStarvedBackupDoesNotHoldUpClient(t *testing.T) {
 		}
 	}
 }
+
+// The backup is ahead only because the client is not reading the primary's output.
+func TestSlowReaderDoesNotDelayBackupsInput(t *testing.T) {
+	f := newFixture()
+	f.Offer(0, Stdout, OutputChunk{Data: []byte("a")})
+	f.Offer(1, Stdout, OutputChunk{Data: []byte("ab")})
+	f.NextOutput(f.clock, 0, Stdout) // and never Written
+	f.do("client types x")
+	f.settle()
+	if string(f.fed[1]) != "x" {
+		t.Error(f)
+	}
+}

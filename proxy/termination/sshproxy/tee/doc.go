@@ -58,5 +58,5 @@
 //
 // Any other program may be storing its input, as in `hostname; cat >file`, and nothing on the wire distinguishes that from a shell.
 // Unless the program exits within a quarter of `lag.limit`, and like the primary's, the tee drops it by rule 6, and its server
-// becomes stale. The client's exit status waits for that decision.
+// becomes stale. The client's exit status waits for that decision. A tunnel is dropped in the same way, but makes no server stale.
 package tee

@@ -208,11 +208,14 @@ func (t *Tee) IsCut(leg int) bool { return t.legs[leg].isCut }
 
 // MayHoldPartialFile reports whether the tee has withheld input from a program that may have been storing it. Even a program that
 // got no data may have truncated a file. A program that has exited without the input, and like the primary's, did not need it.
-// What is typed at a terminal is not a file.
+//
+// What is typed at a terminal is not a file. A tunnel only loses its backup, like a connection to a service with two legs. Otherwise
+// each tunnel to a web server would make a server stale by its Date header.
 func (t *Tee) MayHoldPartialFile(leg int) bool {
 	own, other := &t.legs[leg], &t.legs[1-leg]
 	hasExitedAlike := own.hasExited() && own.end == other.end
-	return own.isStarved() && !own.live && !hasExitedAlike && !t.terminal
+	mayReadFile := !t.terminal && !t.isTunnel
+	return mayReadFile && own.isStarved() && !own.live && !hasExitedAlike
 }
 
 // HasData reports whether the client has sent data.

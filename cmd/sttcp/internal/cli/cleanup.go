@@ -7,7 +7,6 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"sttcp/cmd/sttcp/internal/node"
 	"sttcp/configs"
 )
 
@@ -32,7 +31,7 @@ lists the stale servers.`,
 		if !filepath.IsAbs(dirs.RunDir) || !filepath.IsAbs(dirs.BPFDir) {
 			return usagef(cmd, "--run-dir and --bpf-dir must be absolute paths")
 		}
-		removed, err := node.CleanUp(dirs, slog.New(slog.NewTextHandler(a.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
+		removed, err := a.cleanUp(dirs, slog.New(slog.NewTextHandler(a.err, &slog.HandlerOptions{Level: slog.LevelWarn})))
 		a.result = map[string][]string{"removed": append([]string{}, removed...)}
 		for _, what := range removed {
 			fmt.Fprintln(a.out, "removed", what)

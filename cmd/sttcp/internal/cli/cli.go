@@ -15,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"runtime"
 	"runtime/debug"
 	"slices"
@@ -23,6 +24,8 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"sttcp/cmd/sttcp/internal/node"
+	"sttcp/configs"
 	"sttcp/proxy/protocol"
 )
 
@@ -33,12 +36,18 @@ type app struct {
 	checkTimeout time.Duration // limit of `status --check`
 	flush        func()        // writes the log lines that are still buffered
 	result       any           // what the command has done, for --json; a struct or a map
+
+	cleanUp func(configs.Node, *slog.Logger) (removed []string, err error) // node.CleanUp, except in tests
 }
 
 // Run executes a command and returns the exit status. args do not include the program's name. `run`
 // stops when ctx ends, as after SIGTERM.
 func Run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	return (&app{out: stdout, err: stderr, redraw: time.Second, checkTimeout: checkTimeout, flush: func() {}}).run(ctx, args)
+	return newApp(stdout, stderr).run(ctx, args)
+}
+
+func newApp(stdout, stderr io.Writer) *app {
+	return &app{out: stdout, err: stderr, redraw: time.Second, checkTimeout: checkTimeout, flush: func() {}, cleanUp: node.CleanUp}
 }
 
 // Commands returns the tree of commands, as the source of the manual pages. They cannot be executed.

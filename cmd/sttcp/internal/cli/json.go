@@ -40,7 +40,21 @@ func printResultAsJSON(w io.Writer, result any, failure error) error {
 			return err
 		}
 	}
+	return printJSON(w, object, indented)
+}
+
+// jsonLayout is the indentation of one level.
+type jsonLayout string
+
+const (
+	indented jsonLayout = "  "
+	oneLine  jsonLayout = ""
+)
+
+// printJSON prints the output of --json. It leaves the characters of HTML unescaped, because masks and remedies contain them.
+func printJSON(w io.Writer, value any, layout jsonLayout) error {
 	encoder := json.NewEncoder(w)
-	encoder.SetIndent("", "  ")
-	return encoder.Encode(object)
+	encoder.SetEscapeHTML(false)
+	encoder.SetIndent("", string(layout))
+	return encoder.Encode(value)
 }

@@ -3,7 +3,6 @@ package cli
 import (
 	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -84,11 +83,11 @@ func showCmd[T any](
 			text(&out, data)
 			if *asJSON && (out.Len() > 0 || !*watch) { // with --watch, print nothing if there are no new events
 				out.Reset()
-				enc := json.NewEncoder(&out)
-				if !*watch {
-					enc.SetIndent("", "  ")
+				layout := indented
+				if *watch {
+					layout = oneLine
 				}
-				err = enc.Encode(data)
+				err = printJSON(&out, data, layout)
 			}
 			return out.Bytes(), err
 		}

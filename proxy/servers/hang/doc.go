@@ -20,12 +20,14 @@
 // # Innocent servers that look hung
 //
 // A slow request and a stuck handler differ only in that one of them ends, so no single deadline serves both. The rule has a
-// short deadline for a program that is deaf, and a long one for a program that reacts. e2e/scenarios/hangs runs each of these
+// short deadline for a program that is deaf, and a long one for a program that reacts. e2e/scenarios/hangs runs such
 // cases with real programs:
 //
 //   - A slow primary beside a broken backup looks like a stopped primary, but it reacts to the question. If all its workers are
 //     busy, it still responds to other clients. If its only worker is busy, the only evidence is the silences after which it has
 //     responded before.
+//   - A slow server that may not be asked looks like a stopped one, and cannot show life while it is down. So its first verdict is
+//     short, and each further verdict without a response in between lasts twice as long.
 //   - A job that exceeds the long deadline looks like stuck handlers. Nothing tells them apart, so the primary is replaced.
 //   - If both servers pause an upload, that looks like one hung server with a small buffer. But both react, or neither. The
 //     suspect's second begins when the other server shows life, so that both can resume together.

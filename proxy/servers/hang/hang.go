@@ -25,6 +25,8 @@ const (
 	silenceFactor, maxLimit = 3, 30 * time.Second
 	// hungFor is how long a server stays hung without a sign of life. Some programs never react to an empty connection.
 	hungFor = 30 * time.Second
+	// firstRetry replaces hungFor for a server that may not be asked; see verdictLength. The waiting clients leave the server in this time.
+	firstRetry = repeatedWithin
 	// repeatedWithin is the longest gap between two of the data plane's reports about one wait.
 	repeatedWithin = 3 * time.Second
 )
@@ -78,6 +80,7 @@ type server struct {
 	unansweredAt           time.Time     // the last report that has added to unanswered
 	suspicion              suspicion
 	verdict                Verdict
+	retries                int // verdicts that have expired since the server's last response
 	reset                  loneReset
 }
 
@@ -114,7 +117,7 @@ func (d *Detector) RecordSilence(longest time.Duration) { d.silence = longest }
 func (d *Detector) RecordResponse(srv int, at time.Time) {
 	s := &d.servers[srv]
 	if at.After(s.respondedAt) {
-		s.respondedAt = at
+		s.respondedAt, s.retries = at, 0
 		s.unanswered = min(s.unanswered, max(0, s.unansweredAt.Sub(at)))
 	}
 }
@@ -191,7 +194,10 @@ func (d *Detector) Step(now time.Time) (effects []Effect) {
 		d.endSuspicion(s, now)
 		s.reset.recordLife(now, d.livedAt(s))
 		switch isSuspect := !s.suspicion.since.IsZero(); {
-		case s.isHung() && (!isSuspect || now.Sub(s.verdict.At) >= hungFor):
+		case s.isHung() && (!isSuspect || now.Sub(s.verdict.At) >= s.verdictLength()):
+			if isSuspect {
+				s.retries++
+			}
 			s.verdict, s.suspicion = Verdict{}, suspicion{}
 			effects = append(effects, Effect{Recovered, srv})
 			continue
@@ -268,6 +274,16 @@ func (d *Detector) isStuck(s *server) bool {
 	return s.unanswered > 0 && s.unanswered+answerTime >= stuckFactor*d.service.Config.Lag.Limit
 }
 
+// verdictLength returns how long a server stays hung without a sign of life. A server that is down has no clients, so if it may not be
+// asked, only the next client can show that it was merely slow. That client waits if the server really hangs, so each retry doubles the time.
+func (s *server) verdictLength() time.Duration {
+	if s.mayAsk {
+		return hungFor
+	}
+	const mostDoublings = 10 // the shift must not overflow
+	return min(firstRetry<<min(s.retries, mostDoublings), hungFor)
+}
+
 func (s *server) isHung() bool { return !s.verdict.At.IsZero() }
 
 func (s *server) updateQuestion(isWanted bool) (kind EffectKind, hasChanged bool) {
@@ -309,5 +325,6 @@ func (d *Detector) Continue(srv int, verdict Verdict) {
 
 // Forget discards the evidence against a server, whose program has been replaced. The next Step ends its hang.
 func (d *Detector) Forget(srv int) {
-	d.servers[srv].suspicion, d.servers[srv].unanswered = suspicion{}, 0
+	s := &d.servers[srv]
+	s.suspicion, s.unanswered, s.retries = suspicion{}, 0, 0
 }

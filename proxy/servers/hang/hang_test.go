@@ -212,6 +212,37 @@ func TestHangEnds(t *testing.T) {
 	}
 }
 
+// A server that may not be asked is soon tried again, because it may only have been slow. If it really hangs, the retries become rare.
+func TestRetriesWithoutQuestion(t *testing.T) {
+	optedOut := func(s *catalog.Service) { s.Config.Health.Watch = false }
+	for name, service := range map[string]func(*catalog.Service){"maxconn": single, "stateless": optedOut, "stateful": unwatched} {
+		r := newRehearsal(t, service)
+		wantDownFor := func(want time.Duration) {
+			t.Helper()
+			r.wait(behindResponse, time.Minute)
+			r.wantHung(primary, true)
+			since := r.Verdict(primary).At
+			for r.hangs[primary] {
+				r.pass(StepEvery)
+			}
+			if got := r.now.Sub(since).Truncate(second); got != want {
+				t.Errorf("%s: down for %v, want %v", name, got, want)
+			}
+		}
+		for _, want := range []time.Duration{3 * second, 6 * second, 12 * second, 24 * second, hungFor, hungFor} {
+			wantDownFor(want)
+		}
+		r.RecordResponse(primary, r.now)
+		r.pass(second)
+		wantDownFor(3 * second)
+		r.Forget(primary)
+		wantDownFor(3 * second)
+		if r.questions != [2]int{} {
+			t.Errorf("%s: questions %v", name, r.questions)
+		}
+	}
+}
+
 // Only the time in which clients wait counts against the handlers, but they need not be the same clients.
 func TestImpatientClients(t *testing.T) {
 	r := newRehearsal(t, nil)

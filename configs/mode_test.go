@@ -46,7 +46,6 @@ func TestUnusedKeys(t *testing.T) {
 		"legs: 1; ssh: {host_keys: [/k]}; boundary: turn": "boundary: has no effect in mode ssh",
 		"ssh: {host_keys: [/k]}; boundary: http":          "boundary: http is not possible with ssh",
 		"serialize_timeout: 1s":                           "serialize_timeout: has no effect in mode mirror",
-		"health: {watch: false}":                          "health.watch: has no effect in mode mirror",
 		"stateful: true; balance: source":                 "balance: has no effect in mode stateful",
 		"stateful: true; allbackups: true":                "allbackups: has no effect in mode stateful",
 		"stateful: true; on_marked_up: none":              "on_marked_up: has no effect in mode stateful",
@@ -56,6 +55,14 @@ func TestUnusedKeys(t *testing.T) {
 		if !strings.Contains(got, want) || !strings.Contains(got, "; remove it") || strings.Contains(got, "\n") {
 			t.Errorf("%s: got %s, want only %s", keys, got, want)
 		}
+	}
+}
+
+// An operator knows that a server cannot bear empty connections, but need not know which modes would open them.
+func TestEachModeAcceptsWatch(t *testing.T) {
+	for _, examples := range modeExamples {
+		keys := append(strings.Split(examples[0], "; "), "health: {watch: false}")
+		equal(t, examples[0], parse(t, svcWith(keys...)).VirtualIPs[0].Services[0].Health.Watch, false)
 	}
 }
 

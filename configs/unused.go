@@ -15,7 +15,7 @@ func unusedKeys(mode Mode) map[string]string {
 	const orTwoLegs = "; remove it, or set legs: 2, in which case both servers execute every write"
 
 	if mode != ModeStateful {
-		add(inMode+", because only mode stateful uses it; remove it", "serialize_timeout", "health.watch")
+		add(inMode+", because only mode stateful uses it; remove it", "serialize_timeout")
 	}
 	switch mode {
 	case ModeForward:

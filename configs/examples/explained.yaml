@@ -581,10 +581,13 @@ virtual_ips:  # (none)
 
         health:
 
-          # The gateway keeps two idle connections to each server of a stateful service, because their closing reveals a restart. Switch
-          # that off for a server that accepts only one connection at a time. A quick restart can then go unnoticed, unless
-          # `health.expect` captures the server's identity. The gateway then also opens no connection to ask whether the server hangs.
-          # Example: stateful: true, health: {watch: false}
+          # Lets the gateway open connections that carry no request. Switch that off for a server that accepts only one connection at a
+          # time, or that fails at an empty connection. The health checks continue as configured.
+          # With two legs, the gateway opens such a connection to [probe a server](BALANCING.md#find-a-program-that-hangs) for which a
+          # client is waiting. Without the probe, a response that takes longer than `lag.limit` can count as a hang.
+          # In a stateful service, the gateway also keeps two idle connections to each server, because their closing reveals a restart.
+          # Without them, a quick restart can go unnoticed, unless `health.expect` captures the server's identity.
+          # Example: health: {watch: false}
           watch: true  # (default)
 
       - name: https

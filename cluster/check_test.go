@@ -163,3 +163,27 @@ func TestServicePortIsSignOfLife(t *testing.T) {
 		})
 	}
 }
+
+// TestTakeoverWithoutService checks that a virtual IP needs no server of its own, and that another one's server still reveals an isolation.
+func TestTakeoverWithoutService(t *testing.T) {
+	for _, c := range []struct{ hasOtherService, isCutOff, want bool }{
+		{hasOtherService: false, want: true},
+		{hasOtherService: true, want: true},
+		{hasOtherService: true, isCutOff: true, want: false},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			e := newStandby(t, "g1", "g1", "g2")
+			cfg := e.node.cfg
+			if c.hasOtherService {
+				cfg.VirtualIPs = append(cfg.VirtualIPs, configs.VirtualIP{Name: "other", Services: e.cfg.Services})
+			}
+			e.cfg.Services, cfg.VirtualIPs[0].Services = nil, nil
+			if c.isCutOff {
+				e.node.ask = func(context.Context, netip.AddrPort) bool { return false }
+			}
+			if got := takesOver(e); got != c.want {
+				t.Errorf("%+v: takeover is %t", c, got)
+			}
+		})
+	}
+}

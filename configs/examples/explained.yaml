@@ -187,10 +187,10 @@ virtual_ips:  # (none)
       timeout: 20s  # (default)
 
     # The services of this virtual IP. A service is a set of ports with the servers behind them, like a `listen` section of
-    # HAProxy.
+    # HAProxy. A virtual IP [may have no service](OPERATIONS.md#a-virtual-ip-without-a-service).
     # Example: services: [{name: web, ports: [80], protocol: http, servers: [{name: s1, address: 10.9.0.11}, {name: s2,
     #   address: 10.9.0.12}]}]
-    services:  # (required)
+    services:  # (none)
 
       # The name of the service in commands, logs and metrics. It must be unique in the file.
       # Example: name: shop

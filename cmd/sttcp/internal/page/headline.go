@@ -54,7 +54,8 @@ func summarize(st admin.Status) headline {
 	here := slices.DeleteFunc(slices.Clone(st.Protection), func(p status.ServiceProtection) bool {
 		return p.Server.Survives == status.SurvivalUnknown
 	})
-	if len(here) == 0 {
+	lacksServices := len(st.Protection) == 0 && st.Role != admin.RoleWitness // a witness's file may omit them
+	if len(here) == 0 && !lacksServices {
 		return verdict(neutral, "node "+st.Node+" serves no clients now", "Only the active gateway knows whether a service would survive.")
 	}
 	tone, gap := good, gapInProtection(st)
@@ -66,6 +67,8 @@ func summarize(st admin.Status) headline {
 		tone = warning
 	}
 	switch {
+	case lacksServices:
+		return verdict(tone, "no service is configured", cmp.Or(gap, "The active gateway only holds the virtual IPs."))
 	case len(here) < len(st.Protection):
 		served = "this gateway's clients are being served"
 	case len(faults) > 0 && len(here) > 1:

@@ -33,6 +33,8 @@ func TestSummary(t *testing.T) {
 		{[]status.ServiceProtection{service(status.SurvivalOneLeg, yes)}, "", "good" + served + "the service would lose one server's connections"},
 		{[]status.ServiceProtection{safe, elsewhere}, "", "good This gateway's clients are being served If a server fails, the service would"},
 		{[]status.ServiceProtection{elsewhere}, "", "neutral Node g1 serves no clients now"},
+		{nil, "", "good No service is configured"},
+		{nil, status.NoStandby, incomplete + "no service is configured a finding"},
 		{[]status.ServiceProtection{safe}, status.Refused, "bad Some clients are not being served"},
 		{[]status.ServiceProtection{elsewhere}, status.NoActiveGateway, "bad This node knows of no active gateway"},
 		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served +

@@ -132,7 +132,7 @@ function showServices({ protection = [], services = [], shares, started }) {
     const refused = s.ended?.refused > 0 && `${counted(s.ended.refused, "connection")} refused by the servers`;
     return [h("p", {}, counted(s.connections, "connection")), ...[saved, failed, refused, `since ${clock(started)}`].map(remark)];
   }
-  show("#services > div", table(protection, (p) => p.service, [
+  show("#services > div", !protection.length ? nothing("This node has no services.") : table(protection, (p) => p.service, [
     ["Service", "", name],
     ["Clients", "clients", clients],
     ["If a server fails", "server", (p) => protectionCell(p.server)],

@@ -8,3 +8,5 @@ virtual_ips:
       - {name: web, ports: [80], protocol: http, servers: *servers}
       - {name: secret, ports: [443], legs: 2, stateful: false, servers: *servers}
       - {name: data, ports: [7001], legs: 2, stateful: true, servers: *servers}
+  - name: spare
+    addresses: [{address: 10.9.0.101/24, interface: eth0}]

@@ -30,7 +30,7 @@ var mailRows = []row{
 		name: "SMTP with STARTTLS", server: "Postfix", client: "Python's smtplib",
 		use: "The client starts TLS, checks that the servers refuse to relay for it, and then sends mails as for SMTP. The " +
 			"servers have the settings of Debian's package, and each has its own self-signed certificate.",
-		note: "the gateway needs a certificate",
+		note: "both servers queue each mail; the gateway needs a certificate",
 		limits: "Both servers queue a mail, as for SMTP. The gateway [terminates the connections](TLS.md#starttls), " +
 			"so they end with it, even those that have not asked for TLS. The service cannot be stateful, so a server that " +
 			"was away is used again, although it has missed mail.",

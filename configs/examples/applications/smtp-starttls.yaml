@@ -1,4 +1,6 @@
-# Two mail servers whose clients may use STARTTLS. Read the warning about open relays in smtp.yaml, which applies here too.
+# Both servers queue each mail, so each needs its own copy of the mailboxes. Relays, and servers that share their mailboxes,
+# would deliver each mail twice: give them legs: 1, as in docs/TLS.md.
+# Clients may use STARTTLS. Read the warning about open relays in smtp.yaml, which applies here too.
 node: {name: g1}
 virtual_ips:
   - name: front

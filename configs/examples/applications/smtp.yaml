@@ -1,4 +1,5 @@
-# Two mail servers that both accept each unencrypted mail. A cluster of gateways needs a witness for this service.
+# Both servers queue each mail, so each needs its own copy of the mailboxes. Relays, and servers that share their mailboxes,
+# would deliver each mail twice: give them legs: 1, and remove stateful. A cluster of gateways needs a witness for this service.
 # A client that uses STARTTLS makes the backup stale. So switch STARTTLS off on the servers, or use smtp-starttls.yaml.
 #
 # WARNING: the servers see every sender at the virtual IP. A server that relays mail for its own subnet thus becomes an

@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strings"
@@ -23,7 +24,7 @@ func (b *Backend) Compare(_ context.Context, name string) (found admin.ResponseC
 		found.Samples, err = b.Samples(name)
 		return found, err
 	}
-	return found, fmt.Errorf("unknown service %q; services: %s", name, strings.Join(names, ", "))
+	return found, fmt.Errorf("unknown service %q; services: %s", name, cmp.Or(strings.Join(names, ", "), "none"))
 }
 
 // checkActive returns an error unless the connections of a service pass through this gateway.

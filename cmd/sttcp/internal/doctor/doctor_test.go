@@ -44,6 +44,7 @@ func example(t *testing.T) *configs.Config {
 			Services: []configs.Service{{
 				Name: "web", Ports: []configs.PortRange{{First: 80, Last: 80}}, Legs: 2,
 				Servers: []configs.Server{server("s1", "10.9.0.11"), server("s2", "fd09::12")}, Source: configs.SourceVIP,
+				Health: configs.Health{Timeout: 200 * time.Millisecond, ConnectTimeout: 200 * time.Millisecond},
 			}},
 		}},
 	}

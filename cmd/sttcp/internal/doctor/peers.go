@@ -31,12 +31,14 @@ func serverAnswers(h *checkInput) []finding {
 	for _, s := range h.servers() {
 		path := h.pathTo(s)
 		at := path.To
-		if err := health.Port(context.Background(), path, responseTime); err != nil {
+		roundTrip, err := timeHandshake(s, path)
+		if err != nil {
 			cause, fix := explain(at, err)
 			out = append(out, warn(fix, "%s does not reply at %s (%s)", s, at, cause))
 			continue
 		}
 		out = append(out, ok("%s replies at %s", s, at))
+		out = append(out, tooDistant(s, roundTrip)...)
 		out = append(out, serverEncrypts(s, path)...)
 		if isProbed[s.Address] {
 			continue
@@ -102,7 +104,8 @@ func explain(at netip.AddrPort, err error) (cause, fix string) {
 		return fmt.Sprintf("%s has the static hardware address %s here", entry.IP, entry.HardwareAddr),
 			"if that is not its address: ip neigh del " + entry.IP.String() + " dev INTERFACE"
 	}
-	return err.Error(), "start it, or check its firewall and its return route (on the server: ip route get ADDRESS OF THIS HOST)"
+	return err.Error(), "start it, or check its firewall and its return route (on the server: ip route get ADDRESS OF THIS HOST); " +
+		"if it is more than a second away, raise health.timeout and health.connect_timeout"
 }
 
 // nodesReply finds firewalls between the nodes of a cluster, and nodes with a different secret. It connects to the link of each node in

@@ -85,6 +85,7 @@ vip.notify: {values: [*notify, {command: [/bin/true, again], timeout: 5s}]}
 vip.notify.command: {values: [[/bin/echo, moved]], with: *vip}
 vip.notify.timeout: {values: [10s, 30s], with: *vip}
 vip.services: {values: [[*edited, *neighbour, *more], [*more, *neighbour, *edited], [*neighbour]], sample: true}
+vip.services, none: {values: [null, []], ends: [edited, neighbour]}
 
 service.name: {values: [renamed]}
 service.listen: {values: [10.7.0.1, 10.7.0.2]}

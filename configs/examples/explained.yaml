@@ -586,7 +586,8 @@ virtual_ips:  # (none)
           # With two legs, the gateway opens such a connection to [probe a server](BALANCING.md#find-a-program-that-hangs) for which a
           # client is waiting. Without the probe, a response that takes longer than `lag.limit` can count as a hang.
           # In a stateful service, the gateway also keeps two idle connections to each server, because their closing reveals a restart.
-          # Without them, a quick restart can go unnoticed, unless `health.expect` captures the server's identity.
+          # Without them, a quick restart can go unnoticed, unless `health.expect` captures the server's identity, and a late
+          # greeting can [confirm a job](DATA.md#jobs-that-only-a-close-confirms).
           # Example: health: {watch: false}
           watch: true  # (default)
 

@@ -91,25 +91,26 @@ func TestEndsOfAJob(t *testing.T) {
 		ends                []uint8 // of the backup
 		want                string
 	}{
-		"a FIN":                         {ends: fin, want: confirmed},
-		"a RST":                         {ends: rst, want: diverged},
-		"a RST after a FIN":             {ends: both, want: diverged},
-		"a response, a RST":             {response: 5, ends: rst, want: confirmed},
-		"a response, a RST after a FIN": {response: 5, ends: both, want: confirmed},
-		"a greeting, a FIN":             {response: 5, mayGreet: true, ends: fin, want: confirmed},
-		"a greeting, a RST":             {response: 5, mayGreet: true, ends: rst, want: diverged},
-		"a greeting, a RST after a FIN": {response: 5, mayGreet: true, ends: both, want: diverged},
-		"a line end, a FIN":             {lastWrite: 2, ends: fin, want: confirmed},
-		"a line end, a RST":             {lastWrite: 2, ends: rst, want: reset},
-		"a line end, a RST after a FIN": {lastWrite: 2, ends: both, want: reset},
-		"a line end, a response, a RST": {lastWrite: 2, response: 5, ends: rst, want: confirmed},
-		"a line end, a greeting, a RST": {lastWrite: 2, response: 5, mayGreet: true, ends: rst, want: reset},
-		"a second part of a job, a RST": {lastWrite: 5, ends: rst, want: diverged},
+		"a FIN":                            {ends: fin, want: confirmed},
+		"a RST":                            {ends: rst, want: diverged},
+		"a RST after a FIN":                {ends: both, want: diverged},
+		"a response, a RST":                {response: 5, ends: rst, want: confirmed},
+		"a response, a RST after a FIN":    {response: 5, ends: both, want: confirmed},
+		"a greeting, a FIN":                {response: 5, mayGreet: true, ends: fin, want: confirmed},
+		"a greeting, a RST":                {response: 5, mayGreet: true, ends: rst, want: diverged},
+		"a greeting, a RST after a FIN":    {response: 5, mayGreet: true, ends: both, want: diverged},
+		"a greeting and a response, a RST": {response: 6, mayGreet: true, ends: rst, want: confirmed},
+		"a line end, a FIN":                {lastWrite: 2, ends: fin, want: confirmed},
+		"a line end, a RST":                {lastWrite: 2, ends: rst, want: reset},
+		"a line end, a RST after a FIN":    {lastWrite: 2, ends: both, want: reset},
+		"a line end, a response, a RST":    {lastWrite: 2, response: 5, ends: rst, want: confirmed},
+		"a line end, a greeting, a RST":    {lastWrite: 2, response: 5, mayGreet: true, ends: rst, want: reset},
+		"a second part of a job, a RST":    {lastWrite: 9, ends: rst, want: diverged},
 	} {
 		for _, order := range []string{"primary first", "backup first"} {
 			t.Run(name+"/"+order, func(t *testing.T) {
 				d := newPacketTest(t, true)
-				d.step.policy.awaits_request = flag(!tc.mayGreet)
+				d.step.policy.greeting = 5 * u16(flag(tc.mayGreet))
 				d.sendMore(tc.lastWrite)
 				d.answerBoth(0, tc.response)
 				d.acknowledge(tc.response, openWindow)
@@ -161,6 +162,20 @@ func (p *packetTest) endOfJob() string {
 		return "no end"
 	}
 	return "a FIN, when the backup has diverged"
+}
+
+// Both servers have read a job and closed, and the line end arrives while their FIN is delayed. See delays_fin().
+func TestLateLineEndDoesNotOvertakeFIN(t *testing.T) {
+	d := newPacketTest(t, true)
+	d.answer(leg0, 0, 0, flagFIN)
+	d.answer(leg1, 0, 0, flagFIN)
+	d.receive(clientEnd, segment{seq: packetTestFirst + d.asked, ack: packetTestFirst, length: 2, flags: flagACK, window: openWindow})
+	if d.sent(leg0) != nil || d.sent(leg1) != nil {
+		t.Error("a server receives the line end, and would answer it with a RST")
+	}
+	if got := d.endOfJob(); got != "a FIN" {
+		t.Errorf("the client gets %s", got)
+	}
 }
 
 // The backup has closed long before the primary, and its kernel has forgotten the connection. See record_abort().

@@ -79,7 +79,7 @@ func (in *periodicChecker) inspectHost(ctx context.Context, h *hostNetwork) {
 		periodicTask{what: "keep the listening sockets open", do: h.interceptor.StartKeeper},
 		periodicTask{what: "restore the nftables table", do: h.restoreTable},
 		periodicTask{what: "find out why clients are waiting or being refused", do: in.watchCounters},
-		periodicTask{what: "find out which servers send a greeting", do: in.publishGreetings},
+		periodicTask{what: "measure the servers' greetings", do: in.publishGreetings},
 		periodicTask{what: "look for missed data", do: in.reportMissed},
 		periodicTask{what: "find out why connections get no reply", do: in.handshakeLogger()},
 	)
@@ -97,11 +97,12 @@ func (in *periodicChecker) watchCounters() error {
 	return errors.Join(err, in.observer.RemoveEnded(counters.EndsLost))
 }
 
-// publishGreetings tells the data plane which stateful services send no greeting, so that their first bytes count as a response.
+// publishGreetings tells the data plane how long the stateful servers' greetings are, so that it does not take them for responses.
 func (in *periodicChecker) publishGreetings() error {
 	for _, s := range in.services {
 		if s.Config.Stateful {
-			in.plane.SetAwaitsRequest(s.ID, s.health.AwaitRequests())
+			length, isKnown := s.health.LongestGreeting()
+			in.plane.SetGreeting(s.ID, length, isKnown)
 		}
 	}
 	return nil

@@ -91,10 +91,14 @@ func (s *RuntimeSettings) SetLease(service uint16, until uint64) error {
 	return nil
 }
 
-// SetAwaitsRequest tells the data plane whether a stateful service's servers are known to send no greeting.
-func (s *RuntimeSettings) SetAwaitsRequest(service uint16, on bool) {
-	if published := &s.globals.AwaitsRequest[service&maxID]; *published != conn.Flag(on) { // all CPUs read this memory
-		*published = conn.Flag(on)
+// SetGreeting tells the data plane how many of the first bytes of a stateful service's server may be a greeting, if that is known.
+func (s *RuntimeSettings) SetGreeting(service uint16, length int, isKnown bool) {
+	var value uint16
+	if isKnown {
+		value = uint16(min(length+1, math.MaxUint16))
+	}
+	if published := &s.globals.Greeting[service&maxID]; *published != value { // all CPUs read this memory
+		*published = value
 	}
 }
 

@@ -317,22 +317,27 @@ func TestGapOfOldConnections(t *testing.T) {
 func TestWatchShowsGreeting(t *testing.T) {
 	t.Parallel()
 	p := newProgram(t, func(openedAt time.Time) time.Time { return openedAt.Add(time.Hour) })
-	if NewMonitor(&catalog.Service{Config: &configs.Service{}}, MonitorFuncs{}).AwaitRequests() {
-		t.Error("servers that nobody watches are known to send no greeting")
+	for _, isWatched := range []bool{false, true} {
+		cfg := configs.Service{Stateful: true, Health: configs.Health{Watch: isWatched}}
+		if _, isKnown := NewMonitor(&catalog.Service{Config: &cfg}, MonitorFuncs{}).LongestGreeting(); isKnown == isWatched {
+			t.Errorf("with health.watch: %v and no connection, the greeting is known: %v", isWatched, isKnown)
+		}
 	}
 	m, _ := watchProgram(t, p)
-	await := func(want bool) {
+	await := func(want int) {
 		t.Helper()
-		for began := time.Now(); m.AwaitRequests() != want; time.Sleep(10 * time.Millisecond) {
-			if time.Since(began) > 30*time.Second {
-				t.Fatalf("the server is known to send no greeting: %v", !want)
+		for began := time.Now(); ; time.Sleep(10 * time.Millisecond) {
+			if length, isKnown := m.LongestGreeting(); isKnown && length == want {
+				return
+			} else if time.Since(began) > 30*time.Second {
+				t.Fatalf("the greeting has up to %d bytes, want %d; it is known: %v", length, want, isKnown)
 			}
 		}
 	}
-	await(true)
+	await(0)
 	p.mu.Lock()
 	_, err := io.WriteString(p.conns[0], ">")
 	p.mu.Unlock()
 	labtest.Must(t, err)
-	await(false)
+	await(2)
 }

@@ -218,6 +218,10 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	}
 	if (c->proof.is_abandoned && in->len && seq_after(in->seq + in->len, common_ack(c)))
 		return abort_all(c, s); /* only one server would execute this request */
+	if (delays_fin(c, s) && seq_after(in->seq + in->len, c->client.snd_nxt)) {
+		s->effects.drop = DROP_HELD; /* the servers would answer it with a RST, which must not overtake the delayed FIN */
+		return 0;
+	}
 	if (s->policy.frozen || is_held(c, s))
 		hold_back(c, s);
 	__u32 end = segment_end(in);

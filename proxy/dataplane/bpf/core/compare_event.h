@@ -98,12 +98,6 @@ INLINE struct range context_copy(const struct conn *c, const struct step *s)
  * need to ask them unless bytes are being held. */
 INLINE bool awaits_confirmation(const struct conn *c) { return is_unconfirmed(c) && (gate_holds(c) || is_splicing(c)); }
 
-/* delays_fin reports whether the client's FIN waits only for a moment. Without the daemon, it waits until a server repeats its FIN. */
-INLINE bool delays_fin(const struct conn *c, const struct step *s)
-{
-	return s->policy.stateful && !c->sent.closed && have_closed_alike(c) && may_reset_follow(c, s);
-}
-
 /* needs_daemon reports whether the client waits for bytes that only the daemon can prove or return. */
 INLINE bool needs_daemon(const struct conn *c, const struct step *s)
 {

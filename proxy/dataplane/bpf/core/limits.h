@@ -48,7 +48,7 @@
 #define DUP_THRESH 3     /* segments after a gap that make a sender retransmit: RFC 6675, 2 */
 #define CLOCK_MARGIN 200 /* ticks by which the timestamps that the client sees jump ahead at a failover */
 
-#define LINE_END 4               /* the longest write that counts as a line end: CR LF, and an empty line */
+#define LINE_END 8               /* the longest write that counts as a line end, or as a last word such as QUIT */
 #define DEFAULT_MSS 536          /* assumed if a SYN has no MSS option: RFC 9293, 3.7.1 */
 #define MAX_OPTIONS 40           /* maximum size of TCP options, by which a full segment can fall short of the MSS */
 #define MAX_HEADER 128           /* longer than any PROXY header that the gateway sends */

@@ -12,7 +12,7 @@ import (
 // This file judges the encrypted data connection of an upload. A server truncates or creates the file as soon as it has the upload's
 // command, so that command must wait for the verdict. Clients begin their handshake only after a 150, so the gateway sends its own.
 
-// discardTime is how long the data of a refused upload is read and discarded. Many clients read the refusal only when they have
+// discardTime is how long the data of an upload that no server has begun is read and discarded. Many clients read the refusal only when they have
 // sent the whole file, and report nothing but a reset otherwise.
 const discardTime = 30 * time.Second
 
@@ -22,10 +22,13 @@ func (s *session) uploadEncrypted(r *transferRequest) wire.Reply {
 	if r.accepted = s.acceptData(r); r.accepted == nil {
 		return cannotOpen
 	}
-	reply := s.admit(r)
-	if reply.IsPositive() {
-		reply = s.write(r)
+	if refusal := s.admit(r); !refusal.IsPositive() {
+		// After a graceful close, curl would read this connection's void ticket, and present it for each further file. After a reset,
+		// it opens a new session.
+		r.accepted.reset()
+		return refusal
 	}
+	reply := s.write(r)
 	if r.accepted != nil { // no server has begun the upload
 		s.discard(r.accepted)
 	}

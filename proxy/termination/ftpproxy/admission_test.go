@@ -3,8 +3,10 @@ package ftpproxy
 import (
 	"bytes"
 	"crypto/tls"
+	"errors"
 	"io"
 	"strings"
+	"syscall"
 	"testing"
 )
 
@@ -44,16 +46,18 @@ func TestUploadWithoutSession(t *testing.T) {
 			data := tls.Client(u.dial(1, u.passive()), u.tls)
 			if !c.hasSessionIDs || !c.isPlaintext { // otherwise the first reply is the refusal
 				u.talk("STOR f", "150")
-				_, err := io.WriteString(data, "today")
-				b.must(err)
-				b.must(data.CloseWrite())
+				_, _ = io.WriteString(data, "today") // a refusal is a reset
+				_ = data.CloseWrite()
 			} else {
 				u.send("STOR f")
 			}
 			u.talk("", c.want, "NOOP", "200")
 			if c.want == "226" {
 				b.check("today", 0, 1)
-			} else if b.check("yesterday", 0, 1); b.servers[0].hasSeen("STOR f") || b.servers[1].hasSeen("STOR f") {
+				return
+			}
+			b.check("yesterday", 0, 1)
+			if b.servers[0].hasSeen("STOR f") || b.servers[1].hasSeen("STOR f") {
 				t.Error("a server has received the command, at which it truncates the file")
 			}
 		})
@@ -102,4 +106,15 @@ func TestUniqueNameReachesClient(t *testing.T) {
 	if reply := u.talk("", "226"); !strings.HasPrefix(string(reply), "226-FILE: unique\r\n226") {
 		t.Errorf("the reply is %q", reply)
 	}
+}
+
+// TestRefusedConnectionIsReset checks that a client does not get to keep the void ticket of its refused connection.
+func TestRefusedConnectionIsReset(t *testing.T) {
+	b := newFixture(t)
+	u := b.logInWithTLS12(true)
+	u.tls = certificate.Client()
+	if _, err := io.ReadAll(u.begin("STOR f")); !errors.Is(err, syscall.ECONNRESET) {
+		t.Errorf("the data connection ends with %v", err)
+	}
+	u.talk("", "522")
 }

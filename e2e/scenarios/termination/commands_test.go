@@ -24,8 +24,11 @@ func TestShellDoesNotEmptyTheBackupsHome(t *testing.T) {
 	t.Parallel()
 	w := newSSHWorld(t)
 	w.output("echo figures >report")
-	for _, terminal := range []string{"-tt", "-T"} {
-		c := w.startClient("ssh", terminal, lab.VIP4.String())
+	for _, shell := range []struct{ terminal, states string }{
+		{"-tt", "s1 up, s2 up"},
+		{"-T", "s1 up, s2 stale"}, // the input that the backup has missed may have been a file
+	} {
+		c := w.startClient("ssh", shell.terminal, lab.VIP4.String())
 		_, err := fmt.Fprintln(c.stdin, `echo "made:"$(mktemp -d work.XXXXXX)`)
 		w.Must(err)
 		for lines := bufio.NewScanner(c.stdout); lines.Scan(); {
@@ -40,8 +43,8 @@ func TestShellDoesNotEmptyTheBackupsHome(t *testing.T) {
 			_, err := os.Stat(w.home(server, "report"))
 			w.Must(err)
 		}
+		w.WaitStates(shell.states)
 	}
-	w.WaitStates("s1 up, s2 up")
 }
 
 // TestStatefulSSH checks which commands make a server stale, and that it then serves nobody.

@@ -159,7 +159,7 @@ func TestServersSeeTheClientsTLS(t *testing.T) {
 	u.fetch("522")
 	data := u.begin("STOR f").(*tls.Conn)
 	b.must(data.Handshake())
-	b.must(data.CloseWrite())
+	_ = data.CloseWrite() // the gateway may already have reset the connection
 	u.talk("", "522")
 	b.check("abc", 0, 1)
 }

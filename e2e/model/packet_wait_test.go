@@ -99,7 +99,7 @@ func TestEndsOfAJob(t *testing.T) {
 		"a greeting, a FIN":                {response: 5, mayGreet: true, ends: fin, want: confirmed},
 		"a greeting, a RST":                {response: 5, mayGreet: true, ends: rst, want: diverged},
 		"a greeting, a RST after a FIN":    {response: 5, mayGreet: true, ends: both, want: diverged},
-		"a greeting and a response, a RST": {response: 6, mayGreet: true, ends: rst, want: confirmed},
+		"a greeting and a response, a RST": {response: 11, mayGreet: true, ends: rst, want: confirmed},
 		"a line end, a FIN":                {lastWrite: 2, ends: fin, want: confirmed},
 		"a line end, a RST":                {lastWrite: 2, ends: rst, want: reset},
 		"a line end, a RST after a FIN":    {lastWrite: 2, ends: both, want: reset},
@@ -162,6 +162,22 @@ func (p *packetTest) endOfJob() string {
 		return "no end"
 	}
 	return "a FIN, when the backup has diverged"
+}
+
+// The client has waited for the greeting, so even a short response confirms its job. See is_fin_only_response().
+func TestResponseAfterGreetingDelaysNoFIN(t *testing.T) {
+	for received, wantsFIN := range map[uint32]bool{5: true, 4: false} {
+		d := newPacketTest(t, true)
+		d.step.policy.greeting = 5
+		d.answerBoth(0, received)
+		d.receive(clientEnd, segment{seq: packetTestFirst + d.asked, ack: packetTestFirst + received, length: 20, flags: flagACK, window: openWindow})
+		d.asked += 20
+		d.answerBoth(received, 7)
+		d.answer(leg1, 7, 7, flagFIN)
+		if d.answer(leg0, 7, 7, flagFIN); d.clientGets(flagFIN) != wantsFIN {
+			t.Errorf("a client that has waited for %d of 5 bytes gets its FIN at once: %v", received, !wantsFIN)
+		}
+	}
 }
 
 // Both servers have read a job and closed, and the line end arrives while their FIN is delayed. See delays_fin().

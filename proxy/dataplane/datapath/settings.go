@@ -91,7 +91,7 @@ func (s *RuntimeSettings) SetLease(service uint16, until uint64) error {
 	return nil
 }
 
-// SetGreeting tells the data plane how many of the first bytes of a stateful service's server may be a greeting, if that is known.
+// SetGreeting tells the data plane the length of the greeting of a stateful service's servers, if that is known.
 func (s *RuntimeSettings) SetGreeting(service uint16, length int, isKnown bool) {
 	var value uint16
 	if isKnown {

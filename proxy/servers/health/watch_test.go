@@ -339,5 +339,5 @@ func TestWatchShowsGreeting(t *testing.T) {
 	_, err := io.WriteString(p.conns[0], ">")
 	p.mu.Unlock()
 	labtest.Must(t, err)
-	await(2)
+	await(1)
 }

@@ -12,8 +12,8 @@ import (
 // This file judges the encrypted data connection of an upload. A server truncates or creates the file as soon as it has the upload's
 // command, so that command must wait for the verdict. Clients begin their handshake only after a 150, so the gateway sends its own.
 
-// discardTime is how long the data of an upload that no server has begun is read and discarded. Many clients read the refusal only when they have
-// sent the whole file, and report nothing but a reset otherwise.
+// discardTime is how long the data of an upload that no server has begun is read and discarded. Many clients read the refusal only
+// when they have sent the whole file, and report nothing but a reset otherwise.
 const discardTime = 30 * time.Second
 
 // uploadEncrypted executes an upload whose data connection is encrypted.

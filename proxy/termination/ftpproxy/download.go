@@ -64,7 +64,7 @@ func (d *download) fetch(l *leg) wire.Reply {
 			return cannotOpen
 		}
 	} else {
-		d.session.reportTransfer(d.client) // this leg may have been opened after the download began
+		l.service.ReportTransfer(d.client.socket, l.control) // this leg may have been opened after the download began
 	}
 	defer context.AfterFunc(d.ctx, l.data.interrupt)()
 	d.session.encryptData(l, !d.lacksSession)

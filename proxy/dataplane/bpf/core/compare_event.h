@@ -134,10 +134,11 @@ FUNCTION report_comparison(struct conn *c, struct step *s)
 	bool is_news = has_payload || s->from == DAEMON || s->found.is_waiting || s->found.unblocks;
 	bool is_verdict = s->from == DAEMON && s->command.kind >= COMMAND_SAME && s->command.kind <= COMMAND_ABANDONED;
 	bool shows_progress = s->found.moved_base && is_proving(c); /* the daemon's numbers must not wrap around either */
+	bool awaits_command = (is_news && awaits_verdict) || delays_fin(c, s);
 
 	if (s->found.disputed || (is_news && needs_daemon(c, s)))
 		effects->report = REPORT_NOW;
-	else if (has_copy || is_verdict || (is_news && awaits_verdict) || shows_progress || delays_fin(c, s))
+	else if (has_copy || is_verdict || awaits_command || shows_progress)
 		effects->report = REPORT_LATER;
 	return 0;
 }

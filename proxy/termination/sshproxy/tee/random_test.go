@@ -109,7 +109,10 @@ func (s *schedule) run() {
 			s.read(leg, stream)
 		}
 		s.Advance(s.clock)
-		s.hungUpEarly = s.hungUpEarly || s.terminal && s.Result() == Open && s.IsCut(1) && !s.stopped[1]
+		cutsWorkingBackup := s.IsCut(1) && !s.stopped[1]
+		if s.terminal && s.Result() == Open && cutsWorkingBackup {
+			s.hungUpEarly = true
+		}
 	}
 }
 
@@ -172,7 +175,8 @@ func (s *schedule) check() error {
 		isTooSlow := s.terminal && s.fault == "pauses" && s.victim == 1
 		mayLeave := s.comparison == asDialogue && leg == 1 && (s.differ || isTooSlow)
 		isBackupWithoutFault := leg == 1 && (s.victim == 0 || s.fault == "nothing")
-		if isBackupWithoutFault && isSuccess && !s.terminal && len(fed) < inputs && !s.MayHoldPartialFile(leg) {
+		mayLackFile := !s.terminal && len(fed) < inputs
+		if isBackupWithoutFault && isSuccess && mayLackFile && !s.MayHoldPartialFile(leg) {
 			return fmt.Errorf("s2 lacks input, and does not become stale")
 		}
 		isHealthy := !mayLeave && (leg != s.victim || s.fault == "nothing" || s.fault == "pauses")

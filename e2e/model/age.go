@@ -164,7 +164,7 @@ func (w *world) rests() bool {
 		return true
 	}
 	c := &w.serving().conn
-	isTakingOver := w.second != nil && w.now >= w.takeover.at && !(w.stopped() && w.second.knows())
+	isTakingOver := w.second != nil && w.now >= w.takeover.at && !(w.stopped() && w.second.knows() && w.second.served)
 	return phaseOf(c) == conn.PhaseServing && c.waits == 0 && !isJoining(c) && !isTakingOver && w.replication.isApplied()
 }
 

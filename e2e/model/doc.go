@@ -44,8 +44,9 @@
 // Each limit may excuse only a fixed share of the runs. The runs are hostile on purpose, so these shares say nothing about a real
 // network.
 //
-// A limit excuses only an error that occurs within 10 s. A longer wait needs one of two reasons (e2e/model/wait.go): a direct
-// connection to the client's server would wait too, or no daemon that knows the connection is running.
+// A limit excuses only an error that occurs within 10 s. A longer wait needs a reason (e2e/model/wait.go): a direct
+// connection to the client's server would wait too, no daemon that knows the connection is running, or one of four combinations of
+// independent failures has struck.
 //
 // # Tests of the model itself
 //

@@ -41,7 +41,7 @@ var mistakes = []mutation{
 	// How connections and legs end.
 	{"FIN of one server", "decide_primary_close", "return close_client(c, s, data_sent(primary_leg(c)));", 10},
 	{"reset of one server", "server_reset", "if (s->in.seq == leg_at(c, s->from)->snd_nxt && is_conn_open(c)) return abort_all(c, s);", 38},
-	{"servers get no reset", "reset_leg", "return;", 14},
+	{"servers get no reset", "reset_leg", "return 0;", 14},
 	{"refusal is silence", "is_refusal", "return false;", 561},
 	{"an outage counts as silence", "is_dead", "return is_only_one_not_up(s, l) || s->now - leg_at(c, l)->awaited_at > 2 * PROBE_EVERY;", 4284},
 	{"slow server stays", "has_lagged", "return false;", 87},
@@ -128,12 +128,13 @@ var distantMistakes = []mutation{
 	{"a deferred accept gets another echo", "leg_echo", "if (may_be_accepting(c, leg_at(c, l))) return leg_at(c, l)->tsval - OUTAGE;", 0},
 }
 
-// crashMistakes are found by schedules that are steered at a gateway's crash. Each gives a client wrong bytes.
+// crashMistakes are found by schedules that are steered at a gateway's crash.
 var crashMistakes = []mutation{
 	{"P3: the standby need not confirm", "is_confirmed", "return true;", 0},
 	{"P3: masked text needs no confirmation", "request_confirmation", "if (status == GATE_UNCONFIRMED_BARRIER) return;", 0},
 	{"P3: the gate closes before the backup has caught up", "may_close", "return has_gate(c, s) && s->from == !c->primary;", 0},
 	{"P3: a missed verdict does not matter", "doubt_alignment", "c->proof.is_doubted = 0; return;", 0},
+	{"wait: a failover awaits a turn after a lost response", "has_lost_response", "return false;", 1028241},
 }
 
 // pauseMistakes are found by schedules whose client pauses.
@@ -188,7 +189,7 @@ var ageMistakes = []mutation{
 var hostileMistakes = []mutation{
 	{"P8: a segment may begin anywhere", "strip_early_content", "return;", 0},
 	{"P8: a probe carries any data", "may_carry_data", "return true;", 0},
-	{"P9: a reset has only the client's number", "abort_leg", "if (is_live(leg_at(c, l))) set_leg_state(c, l, LEG_DROPPED), reset_leg(c, s, l, c->client.snd_nxt); return 0;", 0},
+	{"P9: a reset has only the client's number", "reset_leg", "return to_leg(c, s, l, c->client.snd_nxt, TCP_RST);", 0},
 	{"P10: each connection is a witness", "record_ambiguity", "return 0;", 550},
 	{"storm: each ACK draws the header", "add_header", "s->found.is_unsolicited = 0;", 0},
 }
@@ -206,6 +207,7 @@ var habitMistakes = []mutation{
 	{"echo: the former primary's timestamp passes", "may_echo_former_primary", "return false;", 0},
 	{"a server's probe is lowered again", "repeats_probe", "return false;", 554},
 	{"P7: the byte of a window probe passes", "window_limit", "if (!c->changes && !c->join.count) return c->sent.end + MAX_FLIGHT;", 0},
+	{"wait: a recovery never times out", "time_out_recovery", "return 0;", 4880},
 }
 
 // TestBlindTrust checks the model: it finds wrong bytes if a standby trusts its records after its sync promise has expired.

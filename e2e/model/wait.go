@@ -8,7 +8,8 @@ import (
 	"sttcp/proxy/types/conn"
 )
 
-// A limit may excuse a prompt error. It excuses a wait only while a direct connection would wait too, or while no daemon runs.
+// A limit may excuse a prompt error. It excuses a wait only while a direct connection would wait too, while no daemon runs, or in
+// one of the situations that waitsAfterSeveralFailures lists.
 
 // wait is the time since the client's connection has last made progress.
 type wait struct {
@@ -16,6 +17,8 @@ type wait struct {
 	since        int64
 	excusedUntil int64
 	hasLostReset bool // the network has lost a RST, which nobody retransmits
+
+	filteredKeepAlives int // that a firewall has kept from the client after the gateway had reset the connection
 }
 
 // gateWait is the time for which the daemon has seen the gate hold one byte. The client's own data do not end that wait.
@@ -36,7 +39,7 @@ func (w *world) recordWait(next int64) {
 		w.wait = wait{position: position, since: w.now, hasLostReset: w.wait.hasLostReset && position[0] == w.wait.position[0]}
 	}
 	hasNoGateway := w.stopped() && !w.second.knows() // the only daemon that knew the client has died
-	if w.isDaemonAway() || hasNoGateway || w.wouldWaitDirectly() {
+	if w.isDaemonAway() || hasNoGateway || w.wouldWaitDirectly() || w.waitsAfterSeveralFailures() {
 		w.excuseWait(next)
 	}
 	w.checkGateTimeout(next - w.now)
@@ -73,6 +76,58 @@ func (w *world) awaitedServer() uint8 {
 		return primary ^ 1
 	}
 	return primary
+}
+
+// waitsAfterSeveralFailures reports whether the client waits because two independent failures have coincided. The core has a
+// comment at each rule.
+func (w *world) waitsAfterSeveralFailures() bool {
+	return w.awaitsDownServerInRecovery() || w.awaitsRequestAfterMissedFailover() || w.hasMissedBlindReset() || w.awaitsPrimaryAfterTwoLosses()
+}
+
+// isRecoveringInTime reports whether a successor is recovering the connection, and the recovery's deadline has not passed.
+func (w *world) isRecoveringInTime() bool {
+	c := &w.serving().conn
+	return phaseOf(c) == conn.PhaseRecovering && w.now-w.timeOf(c.opened_at) < conn.RecoveryTimeout.Milliseconds()
+}
+
+// awaitsDownServerInRecovery reports whether the gateway has failed, and its successor waits for a server whose program has exited,
+// and whose firewall sends no RST. A server that is only cut off looks the same, and may return.
+func (w *world) awaitsDownServerInRecovery() bool {
+	v := w.servers[w.serving().conn.primary]
+	return w.isRecoveringInTime() && w.serving().conn.leg[v.node].state == legRecovering && v.ignoresSYNs()
+}
+
+// awaitsRequestAfterMissedFailover reports whether the standby has missed a failover, the gateway has died, and the previous primary
+// has returned without a request to which the client has no response yet. See may_never_catch_up().
+func (w *world) awaitsRequestAfterMissedFailover() bool {
+	c := &w.serving().conn
+	primary := uint8(c.primary)
+	lacksRequest := conn.Before(uint32(c.leg[primary].rcv_nxt), uint32(c.leg[primary^1].rcv_nxt))
+	hasNoResponse := !conn.Before(uint32(c.leg[primary].snd_nxt)+1, w.client.rcv())
+	return w.isRecoveringInTime() && !hasLeg(&w.plane.conn, primary) && lacksRequest && hasNoResponse
+}
+
+// hasMissedBlindReset reports whether the gateway and the last server have failed, and a firewall has dropped each keep-alive with
+// which the successor has asked for the number of its RST. See follow_up_reset().
+func (w *world) hasMissedBlindReset() bool {
+	c := &w.serving().conn
+	isBlind := phaseOf(c) == conn.PhaseClosed && conn.TakeoverState(c.takeover) == conn.TakeoverEstimated
+	return isBlind && w.hasOneFailed() && c.waits == 0 && w.wait.filteredKeepAlives >= int(c.client.keep_alives)-1
+}
+
+// awaitsPrimaryAfterTwoLosses reports whether both servers of a stateful service have lost data, and the primary has not returned.
+// See decide_stateful_close().
+func (w *world) awaitsPrimaryAfterTwoLosses() bool {
+	disk := &w.keeper.disk
+	haveLostData := w.stateful && len(disk.Servers) > 0 && disk.Servers[0].Missed != nil && disk.Servers[1].Missed != nil
+	return haveLostData && !w.servers[w.keeper.leg(disk.Primary)].healthy()
+}
+
+// recordFiltered records that a firewall has dropped a packet.
+func (w *world) recordFiltered(p *packet) {
+	if w.plane != nil && p.to == clientEnd && phaseOf(&w.serving().conn) == conn.PhaseClosed {
+		w.wait.filteredKeepAlives++
+	}
 }
 
 // recordLostPacket excuses the wait for a packet's retransmission.

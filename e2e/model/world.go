@@ -224,6 +224,7 @@ func (w *world) travel(p *packet, end uint8, direction int) {
 	}
 	if !w.passesFirewall(p, end, direction) {
 		w.logf("%7d filtered: %s", w.now, w.describe(p))
+		w.recordFiltered(p)
 		w.release(p)
 		return
 	}

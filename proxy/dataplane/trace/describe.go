@@ -28,12 +28,13 @@ var lostTexts = map[conn.LostReason]string{
 
 // commandTexts omits routine commands, and those whose effect is described elsewhere. Describe shows all commands.
 var commandTexts = map[conn.CommandKind]string{
-	conn.CommandKill:        "the daemon is resetting the connection",
-	conn.CommandIdleTimeout: "the daemon is resetting the connection, because it was idle for too long",
-	conn.CommandGateTimeout: "the daemon is resetting the connection, because the gate has held its response for too long",
-	conn.CommandKeepAlive:   "the daemon is checking whether the silent client is alive",
-	conn.CommandFailOver:    "the daemon requested a failover",
-	conn.CommandDropBackup:  "the daemon requested dropping the backup",
+	conn.CommandKill:            "the daemon is resetting the connection",
+	conn.CommandIdleTimeout:     "the daemon is resetting the connection, because it was idle for too long",
+	conn.CommandGateTimeout:     "the daemon is resetting the connection, because the gate has held its response for too long",
+	conn.CommandRecoveryTimeout: "the daemon is giving up on a server that has not answered since a takeover",
+	conn.CommandKeepAlive:       "the daemon is checking whether the silent client is alive",
+	conn.CommandFailOver:        "the daemon requested a failover",
+	conn.CommandDropBackup:      "the daemon requested dropping the backup",
 }
 
 var legCommandTexts = map[conn.CommandKind]string{

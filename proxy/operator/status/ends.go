@@ -25,7 +25,7 @@ const linesPerSecond = 1000
 // failedEnds lists the end reasons for which a server is at fault.
 var failedEnds = []conn.EndReason{
 	conn.EndRequestLost, conn.EndServerReset, conn.EndServersOut, conn.EndDiffers, conn.EndUnproven, conn.EndServerLost,
-	conn.EndGateTimeout,
+	conn.EndGateTimeout, conn.EndRecoveryTimeout,
 }
 
 // ConnectionLog counts and logs closed connections. Its methods may be called concurrently.

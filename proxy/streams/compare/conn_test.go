@@ -29,6 +29,7 @@ type script struct {
 	streams      [2][]byte // what each server has sent
 	hasStore     bool      // the data plane's store keeps the bytes; otherwise only their digests are left
 	request      uint32    // number of the client's next byte
+	hasAsked     bool      // the client has sent data since the last response
 	now          time.Time
 }
 
@@ -57,7 +58,9 @@ func newScript(t *testing.T, rules Config) *script {
 func (s *script) ask(text string) {
 	v := s.compareEvent
 	v.From, v.Turn, v.Ack, v.Seq, v.Data = conn.Client, true, v.Delivered, s.request, []byte(text)
+	v.BeginsExchange = !s.hasAsked
 	s.request += uint32(len(text))
+	s.hasAsked = true
 	s.conn.Observe(&v)
 }
 
@@ -70,6 +73,7 @@ func (s *script) answerInPart(leg int, text string, copied int) {
 	v, other := &s.compareEvent, len(s.streams[1-leg])
 	seq, wasBehind := v.ContiguousEnd[leg], len(s.streams[leg]) < other
 	s.streams[leg] = append(s.streams[leg], text...)
+	s.hasAsked = s.hasAsked && leg != v.VisibleLeg
 	v.ContiguousEnd[leg] = seq + uint32(len(text))
 	if leg == 0 && !v.GateClosed && !s.hasStore {
 		v.DigestedTo = v.ContiguousEnd[0]
@@ -380,6 +384,12 @@ func TestTurnIsBoundary(t *testing.T) {
 		s.wantEqualAt(s.decide(0).Verdict, [2]int{9, 9}, 9)
 	})
 	t.Run("but not after others", func(t *testing.T) { play(t, "12:00:01.5\n").wantNoVerdict() })
+	t.Run("nor if the next response makes up for a shorter one", func(t *testing.T) {
+		s := play(t, "12:00\n")
+		s.answer(1, "ok\n")
+		s.ask("more\n")
+		s.wantNoVerdict()
+	})
 	t.Run("nor if the data plane lacks the rest of a response", func(t *testing.T) {
 		s := newScript(t, Config{Boundary: configs.BoundaryTurn})
 		s.ask("time\n")

@@ -16,7 +16,7 @@ const (
 	// inFlightTimeout is how long a parked connection waits for retransmissions, acknowledgements and taps that are still in flight.
 	inFlightTimeout = time.Second
 	// requestTimeout is how long a failed server's FIN is withheld, in case the client sends a request and thereby shows that it
-	// does not expect that FIN.
+	// does not expect that FIN. The client has as long to show that it has received the server's last bytes.
 	requestTimeout = 3 * time.Second
 	// holdTimeout is how long a join may hold a request while the client waits for an earlier response (J5).
 	holdTimeout = 300 * time.Millisecond
@@ -80,6 +80,8 @@ func (p *connPauser) staysParked(now time.Time, st *conn.StreamState, n pool.Leg
 		return true
 	case st.PrimaryLeg().WasReset() && resume.HasGap(st) && n.Detaches: // the bytes in the gap cannot be reproduced
 		return waited < inFlightTimeout
+	case p.mayHaveLostResponse(st):
+		return waited < requestTimeout
 	case n.Detaches && p.conn.CanJoinNow(): // the client may still have to acknowledge its last response
 		return waited < parkLimit
 	case !n.IsWanted && !p.service.Resumes() && p.conn.MayAwaitFIN(st):
@@ -89,6 +91,12 @@ func (p *connPauser) staysParked(now time.Time, st *conn.StreamState, n pool.Leg
 	seeksServer := n.IsWanted && st.PrimaryLeg().Ended && !p.choice.IsRefusedEverywhere(n)
 	mayMove := couldMove && (seeksServer || isJoining)
 	return (mayMove || p.needsPortCheck(st)) && waited < parkLimit
+}
+
+// mayHaveLostResponse reports whether the client has not acknowledged bytes that no server can send again. If the client is really
+// missing these bytes, the connection can never move.
+func (p *connPauser) mayHaveLostResponse(st *conn.StreamState) bool {
+	return st.PrimaryLeg().WasReset() && conn.Before(st.ClientAcked, st.Ends[session.Responses]) && !p.requests.MayResume(st)
 }
 
 // parkLimit returns how long the connection may wait for a server. An HTTP request waits for busy servers for as long as a new
@@ -125,6 +133,9 @@ func (p *connPauser) reconcile(now time.Time, st *conn.StreamState, n pool.LegCh
 			if deadline := p.conn.Parking.Since.Add(timeout); now.Before(deadline) {
 				p.conn.WakeAt(deadline)
 			}
+		}
+		if p.mayHaveLostResponse(st) {
+			p.conn.Probe(now) // only the acknowledgement may have been lost
 		}
 		p.heldSince = time.Time{}
 		return

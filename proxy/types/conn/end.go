@@ -27,7 +27,7 @@ var endNames = map[EndReason]string{
 	EndServerReset: "server_reset", EndRefused: "refused", EndServersOut: "servers_out",
 	EndDiffers: "responses_differ", EndUnproven: "unproven", EndKilled: "killed",
 	EndClientVanished: "client_vanished", EndIdleTimeout: "idle_timeout", EndGateTimeout: "gate_timeout",
-	EndRequestLost: "request_lost",
+	EndRecoveryTimeout: "recovery_timeout", EndRequestLost: "request_lost",
 
 	EndClosed: "closed", EndServerLost: "server_lost",
 	EndHandshakeFailed: "handshake_failed", EndHandshakeTimeout: "handshake_timeout",

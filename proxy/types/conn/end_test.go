@@ -12,7 +12,7 @@ func TestEndsAreExplained(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for first, last := range map[EndReason]EndReason{EndClientClosed: EndGateTimeout, EndRequestLost: EndBadRequest} {
+	for first, last := range map[EndReason]EndReason{EndClientClosed: EndRecoveryTimeout, EndRequestLost: EndBadRequest} {
 		for end := first; end <= last; end++ {
 			name := end.String()
 			if name == "" || EndNamed(name) != end || !strings.Contains(string(text), "`"+name+"`") {

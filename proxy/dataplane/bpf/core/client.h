@@ -231,6 +231,8 @@ FUNCTION client_segment(struct conn *c, struct step *s)
 	s->found.acknowledges = seq_after(in->ack, c->client.acked);
 	s->found.connects = lacks_syn_ack(c) && s->found.acknowledges;
 	s->found.is_waiting = is_probe || (has_content && !seq_after(end, c->client.snd_nxt));
+	/* A FIN that waited for the client's numbers leaves now, because its server may never repeat it. */
+	s->found.fin = is_first && c->sent.closed && in->ack == c->sent.fin - 1;
 	if (is_first)
 		replace_estimates(c, in);
 	bool has_unseen_bytes = seq_after(in->ack, c->sent.end); /* the previous gateway has delivered them */

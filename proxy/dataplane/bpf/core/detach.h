@@ -17,7 +17,7 @@ INLINE void detach(struct conn *c, struct step *s)
 	const struct leg *leg = primary_leg(c);
 
 	if (!has_reset(leg))
-		reset_leg(c, s, c->primary, leg->rcv_nxt);
+		reset_leg(c, s, c->primary);
 	set_leg_state(c, c->primary, LEG_DROPPED);
 	enter(c, PHASE_DETACHED);
 }

@@ -247,9 +247,21 @@ INLINE void probe_first(struct step *s, __u32 l, __s32 offset)
 	s->effects.probe_seq[leg_index(l)] = out_to_leg(s, l)->seq + offset;
 }
 
-/* reset_leg sends a RST to a server. If the server expects another sequence number, it sends a challenge ACK
- * (RFC 5961), which reset_sender() answers. */
-INLINE void reset_leg(struct conn *c, struct step *s, __u32 l, __u32 seq) { to_leg(c, s, l, seq, TCP_RST); }
+/* reset_leg sends a RST to a server (P9). The RST carries the server's last acknowledgement number. A client cannot invalidate
+ * that number for long: if the server has received more, it still owes an ACK, which triggers another RST. A RST with the client's
+ * next sequence number is sent first. That one works at once if the server has received everything, also if its ACK went to the
+ * previous gateway. */
+FUNCTION reset_leg(struct conn *c, struct step *s, __u32 l)
+{
+	GIVEN(c, s);
+	const struct leg *leg = leg_at(c, l);
+	__u32 next = acceptable_seq(leg, c->client.snd_nxt);
+
+	to_leg(c, s, l, leg->rcv_nxt, TCP_RST);
+	if (next != leg->rcv_nxt)
+		probe_first(s, l, seqmap_seq(&leg->to_server, next, next) - out_to_leg(s, l)->seq);
+	return 0;
+}
 
 /* reset_sender answers a packet with a RST, as a host without this connection does (RFC 9293, 3.10.7.1). */
 INLINE void reset_sender(struct conn *c, struct step *s)
@@ -263,7 +275,7 @@ INLINE void reset_sender(struct conn *c, struct step *s)
 		out->flags = TCP_RST;
 		return;
 	}
-	reset_leg(c, s, s->from, 0);
+	to_leg(c, s, s->from, 0, TCP_RST);
 	out_to_leg(s, s->from)->seq = s->found.wire_ack;
 }
 
@@ -414,8 +426,12 @@ INLINE __u32 likely_client_ack(const struct conn *c, const struct step *s)
 		return s->in.seq;
 	if (s->from < LEGS && is_unanswered)
 		return recent_number(leg_at(c, s->from)->acked, s->in.seq);
-	if (c->client.keep_alives % 2)
-		return c->sent.end; /* the record may be stale, so every other keep-alive assumes that everything arrived */
+	/* The record may be stale, so keep-alives also try the server's position: as if everything had arrived, and as if a window of
+	 * bytes had been lost with the previous gateway. */
+	if (c->client.keep_alives % 3 == 1)
+		return c->sent.end;
+	if (c->client.keep_alives % 3 == 2)
+		return primary_leg(c)->snd_nxt - NEAR;
 	/* Masked text shifts a backup's numbers, perhaps beyond the client's. The client would not answer a probe within its
 	 * window. */
 	return primary_leg(c)->acked - (c->proof.has_failover_barrier ? SHORT_HEAD : 0);
@@ -549,22 +565,13 @@ INLINE void reset_client(struct conn *c, struct step *s, __u32 seq, __u32 ack)
 /* refuse resets the client, because no server accepts the connection. */
 INLINE void refuse(struct conn *c, struct step *s) { reset_client(c, s, 0, c->client.iss + 1); }
 
-/* abort_leg resets a server at the end of the connection (P9). The RST carries the server's last acknowledgement number. A client
- * cannot invalidate that number for long: if the server has received more, it still owes an ACK, which triggers another RST. A
- * RST with the client's next sequence number is sent first, which avoids that delay if the server has received everything. */
-FUNCTION abort_leg(struct conn *c, struct step *s, __u32 l)
+/* abort_leg resets a server at the end of the connection. */
+INLINE void abort_leg(struct conn *c, struct step *s, __u32 l)
 {
-	GIVEN(c, s);
-	const struct leg *leg = leg_at(c, l);
-	__u32 next = acceptable_seq(leg, c->client.snd_nxt);
-
-	if (!is_live(leg))
-		return 0;
+	if (!is_live(leg_at(c, l)))
+		return;
 	set_leg_state(c, l, LEG_DROPPED);
-	reset_leg(c, s, l, leg->rcv_nxt);
-	if (next != leg->rcv_nxt)
-		probe_first(s, l, seqmap_seq(&leg->to_server, next, next) - out_to_leg(s, l)->seq);
-	return 0;
+	reset_leg(c, s, l);
 }
 
 /* abort_all resets the client and both servers. */

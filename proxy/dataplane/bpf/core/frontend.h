@@ -294,6 +294,9 @@ INLINE bool is_client_silent(const struct conn *c) { return c->client.acked == f
 
 INLINE void record_kill(struct conn *c) { c->sent.is_killed = 1; }
 
+/* record_unchecked_segment records that the client of a recovering connection is reachable. */
+INLINE void record_unchecked_segment(struct conn *c, __s64 now) { c->client.checked_at = now; }
+
 /* record_unchecked_ack keeps the client's acknowledgement number for the probes to the servers. */
 INLINE void record_unchecked_ack(struct conn *c, __u32 ack) { c->client.acked = ack; }
 

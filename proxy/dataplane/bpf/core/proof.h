@@ -396,11 +396,23 @@ INLINE void begin_splice(struct conn *c, const struct step *s)
 	c->proof.progress_at = s->now;
 }
 
-/* awaits_boundary reports whether both responses have differed but have the same length. If they are complete, the
- * client's next request may be a boundary. */
-INLINE bool awaits_boundary(const struct conn *c)
+/* awaits_turn reports whether a failover waits for the client's next request, which is a boundary if both responses have differed
+ * but have the same length. After a request that was no boundary, equal lengths mean only that the new primary's next response has
+ * filled the gap, and the client would wait for that response forever. */
+INLINE bool awaits_turn(const struct conn *c, const struct step *s)
 {
-	return c->proof.state == PROOF_DIFFERS && data_sent(primary_leg(c)) == data_delivered(c);
+	bool have_same_length = c->proof.state == PROOF_DIFFERS && data_sent(primary_leg(c)) == data_delivered(c);
+
+	return s->policy.turn_is_boundary && have_same_length && (!c->client.unanswered || s->found.is_turn);
+}
+
+/* has_lost_response reports whether the client is missing bytes that only the previous primary could retransmit. Its silence does
+ * not show that, because only its acknowledgement may have been lost. */
+INLINE bool has_lost_response(const struct conn *c, const struct step *s)
+{
+	bool repeats_ack = input_of(s) == INPUT_CLIENT_SEGMENT && !s->found.acknowledges;
+
+	return lacks_delivered(c) && repeats_ack && is_overdue(s, backup_leg(c)->data_at);
 }
 
 /* visible_leg_has_gap reports whether the client may have bytes that follow a segment which the gateway missed. Only the visible
@@ -449,8 +461,12 @@ INLINE bool advance_splice(struct conn *c, struct step *s)
 		s->found.unblocks = 1;
 		return true;
 	}
-	if (awaits_boundary(c) || s->found.acknowledges)
+	if (awaits_turn(c, s) || s->found.acknowledges)
 		c->proof.progress_at = s->now;
+	if (awaits_turn(c, s) && has_lost_response(c, s))
+		return false;
+	if (awaits_turn(c, s) && lacks_delivered(c) && s->from == DAEMON)
+		s->found.probe = s->found.reply = 1;
 	return !is_unprovable(c, s) && !has_stalled(c, s);
 }
 

@@ -22,7 +22,8 @@ enum end_reason {
 	END_KILLED,          /* the daemon reset it, on an operator's command or at shutdown */
 	END_CLIENT_VANISHED, /* the client did not answer keep-alives */
 	END_IDLE_TIMEOUT,
-	END_GATE_TIMEOUT, /* the gate held the client's next bytes for too long */
+	END_GATE_TIMEOUT,     /* the gate held the client's next bytes for too long */
+	END_RECOVERY_TIMEOUT, /* a server did not answer the probes of a takeover */
 };
 
 struct ending {
@@ -73,6 +74,8 @@ static __always_inline __u8 why_ended(const struct workspace *w, const struct en
 		return END_IDLE_TIMEOUT;
 	if (w->from == DAEMON && w->step.command.kind == COMMAND_GATE_TIMEOUT)
 		return END_GATE_TIMEOUT;
+	if (w->from == DAEMON && w->step.command.kind == COMMAND_RECOVERY_TIMEOUT)
+		return END_RECOVERY_TIMEOUT;
 	if (w->from == DAEMON && has_vanished(c))
 		return END_CLIENT_VANISHED;
 	if (before == PHASE_OPENING)

@@ -69,10 +69,7 @@ func check(ctx context.Context, cfg Config, addr netip.AddrPort) (captured strin
 		return "", errNoAddress
 	}
 	defer panics.Contain(func() { err = panics.ErrContained })
-	ctx, cancel := context.WithTimeout(ctx, cfg.Timeout)
-	defer cancel()
 	d := cfg.Dialer
-	d.KeepAlive = -1
 	d.Timeout = cmp.Or(cfg.ConnectTimeout, cfg.Timeout)
 	if cfg.ConnectsOnly() {
 		d = halfopen.Dialer(d)
@@ -81,19 +78,24 @@ func check(ctx context.Context, cfg Config, addr netip.AddrPort) (captured strin
 	if cfg.repeatsSYN {
 		connect = dialTwice
 	}
-	conn, err := connect(ctx, d, addr)
+	conn, sentAt, err := connect(ctx, d, addr)
 	if err != nil {
-		return "", fmt.Errorf("connect: %w", err)
+		return "", noteInterruption(ctx, fmt.Errorf("connect: %w", err), sentAt)
 	}
 	defer conn.Close()
 	if cfg.onConnect != nil {
-		cfg.onConnect(conn.(*net.TCPConn))
+		cfg.onConnect(conn)
 	}
 	if cfg.ConnectsOnly() {
 		return "", nil
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })
-	defer stop()
+	timed := newTimedConn(ctx, conn, sentAt, cfg.Timeout)
+	captured, err = converse(timed, cfg)
+	return captured, noteInterruption(ctx, err, timed.began)
+}
+
+// converse runs the part of a check that follows the TCP handshake.
+func converse(conn net.Conn, cfg Config) (captured string, err error) {
 	stream, err := sendPreamble(conn, cfg)
 	if err != nil {
 		return "", err

@@ -9,10 +9,8 @@
 // CheckNow requests an additional check at once. It does not count towards Rise and Fall, because those counts are meant to
 // represent a period of time. If nothing is known about a server, its first check decides.
 //
-// A check can also fail because this daemon was starved of CPU time, or because the host is out of resources. Such a result is
-// not reported, and the check is retried, up to three times. However, if the kernel confirms that the retry's SYN went
-// unanswered, the failure counts no matter how late the daemon is. Otherwise a starved standby would appear to reach a server
-// that the active gateway has lost.
+// A check's timeouts count only the server's time, so a daemon that is starved of CPU time blames no server (timeout.go). A check that
+// fails because this host is out of resources is not reported, and is retried.
 //
 // In a cluster, the election prefers the gateway that reaches more servers. It compares only checks sent from each gateway's own
 // address, so the active gateway checks twice: from the virtual IP and from its own address. Otherwise a server without a route
@@ -21,7 +19,6 @@
 package health
 
 import (
-	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -52,7 +49,7 @@ type Config struct {
 	IsPaused            func() bool           // no check runs while it returns true; may be nil
 	Header              configs.ProxyProtocol // version of the PROXY header, which is sent first
 	TLS                 *tls.Config           // nil: plaintext
-	Dialer              net.Dialer            // opens the connections; its Control can set the source address
+	Dialer              net.Dialer            // only its Control is used, which can set the source address
 
 	repeatsSYN bool               // see dialTwice
 	onConnect  func(*net.TCPConn) // called after the TCP handshake; may be nil
@@ -64,14 +61,6 @@ type Config struct {
 
 // ConnectsOnly reports whether a check is only a TCP handshake.
 func (c Config) ConnectsOnly() bool { return c.Send == "" && !c.needsResponse() && c.TLS == nil }
-
-// limitOf returns the time limit of the step at which a check failed.
-func (c Config) limitOf(err error) time.Duration {
-	if isOfConnect(err) {
-		return cmp.Or(c.ConnectTimeout, c.Timeout)
-	}
-	return c.Timeout
-}
 
 // isOfConnect reports whether a check failed during the TCP handshake.
 func isOfConnect(err error) bool {
@@ -194,15 +183,11 @@ func (c *Checker) CheckNow(server int) {
 	}
 }
 
-const (
-	maxExcused = 3                     // maximum number of consecutive failures that are ignored because this daemon was too slow
-	slack      = 50 * time.Millisecond // a check that overruns its limit by more than this suggests a starved daemon
-	spacing    = 25 * time.Millisecond // minimum interval between two checks
-)
+// spacing is the minimum interval between two checks.
+const spacing = 25 * time.Millisecond
 
 func (c *Checker) run(server int, times timetable) {
-	excused := 0
-	hasFailedBefore := false
+	retries := 0
 	var earliest time.Time // for the next check
 	t := c.targets[server]
 	if t.Waited >= c.cfg.Timeout {
@@ -229,25 +214,21 @@ func (c *Checker) run(server int, times timetable) {
 		r := c.checkOnce(server, regular)
 		earliest = r.Began.Add(spacing)
 		if c.ctx.Err() != nil {
-			t.Waited += time.Since(r.Began)
+			interruption, _ := errors.AsType[interruptedError](r.Err)
+			t.Waited += interruption.waited
 			return
 		}
 		t.Waited = 0
-		// The first timeout proves nothing, because a paused virtual machine may have dropped the reply.
-		isSilenceProven := hasFailedBefore && isSYNUnanswered(r.Err)
-		isLate := time.Since(r.Began) > c.cfg.limitOf(r.Err)+slack
-		mayBeStarved := isLate && !isSilenceProven && excused < maxExcused
-		hasFailedBefore = r.Err != nil
-		if r.Err != nil && (mayBeStarved || isOwnFault(r.Err) || c.mayBeDropped(server, r.Err)) {
-			excused++
+		if isOwnFault(r.Err) || c.mayBeDropped(server, r.Err) {
+			retries++
 			if regular { // it is still due
-				t.Due.Time = r.Began.Add(min(retryDelay(excused), c.cfg.Interval))
+				t.Due.Time = r.Began.Add(min(retryDelay(retries), c.cfg.Interval))
 			} else {
 				c.CheckNow(server)
 			}
 			continue
 		}
-		excused = 0
+		retries = 0
 		t.count(r)
 		if r.IsRegular {
 			t.Due.Time = times.after(r.Began)
@@ -258,9 +239,9 @@ func (c *Checker) run(server int, times timetable) {
 
 // retryDelay returns the time before the next attempt after a number of ignored failures. It grows, because thousands of checks that
 // fail for lack of a resource would otherwise take all processors.
-func retryDelay(excused int) time.Duration {
-	const mostDoublings = 10
-	return spacing << min(max(excused-maxExcused, 0), mostDoublings)
+func retryDelay(retries int) time.Duration {
+	const quickRetries, mostDoublings = 3, 10
+	return spacing << min(max(retries-quickRetries, 0), mostDoublings)
 }
 
 // isOwnFault reports whether a check failed because this host ran out of resources or was denied permission.

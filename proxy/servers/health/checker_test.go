@@ -2,7 +2,6 @@ package health
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/netip"
@@ -85,8 +84,7 @@ func TestSchedule(t *testing.T) {
 	}
 }
 
-// TestOwnFaults checks that two kinds of failures are not reported: those for which this host lacks resources,
-// and the first three while this daemon is too slow.
+// TestOwnFaults checks that a failure is not reported if this host lacks resources.
 func TestOwnFaults(t *testing.T) {
 	begun, results := play(t, 1200*ms, func(_ context.Context, n int) error {
 		if n < 10 {
@@ -100,34 +98,17 @@ func TestOwnFaults(t *testing.T) {
 	if begun[3] != 3*spacing || begun[9]-begun[8] != defaults.Interval {
 		t.Errorf("the retries must begin quickly, and slow down to the interval: %v", begun)
 	}
-	begun, results = play(t, 1900*ms, func(context.Context, int) error {
-		time.Sleep(400 * ms)
-		return errors.New("time-out")
-	})
-	if len(begun) != 5 || results != "-" {
-		t.Errorf("starved: %d checks, %s", len(begun), results)
-	}
 }
 
-// TestStarvedDaemon lets each check end 200 ms too late.
-func TestStarvedDaemon(t *testing.T) {
-	timeout := &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
-	unanswered := unansweredSYNError{timeout}
-	for name, tc := range map[string]struct {
-		errs []error // of the checks, in a cycle
-		want string
-	}{
-		"the server is cut off":                   {[]error{unanswered}, "-------"},
-		"the server answers, unseen":              {[]error{timeout}, "--"},
-		"each pause of the machine loses a reply": {[]error{unanswered, nil}, "++++"},
-	} {
-		_, results := play(t, 3300*ms, func(_ context.Context, n int) error {
-			time.Sleep(400 * ms)
-			return tc.errs[(n-1)%len(tc.errs)]
-		})
-		if results != tc.want {
-			t.Errorf("%s: %s, want %s", name, results, tc.want)
-		}
+// A daemon that is always late must still report each failure. Otherwise a starved standby would appear to reach a server that the
+// active gateway has lost.
+func TestLateFailuresCount(t *testing.T) {
+	_, results := play(t, 1900*ms, func(context.Context, int) error {
+		time.Sleep(400 * ms)
+		return &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
+	})
+	if results != "----" {
+		t.Errorf("got %s", results)
 	}
 }
 
@@ -188,7 +169,11 @@ func TestDownAndUp(t *testing.T) {
 // TestChecksContinue replaces the checker every 300 ms, as frequent reloads do.
 func TestChecksContinue(t *testing.T) {
 	fails := func(context.Context) error { return unix.ECONNREFUSED }
-	hangs := func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() }
+	hangs := func(ctx context.Context) error {
+		began := time.Now()
+		<-ctx.Done()
+		return noteInterruption(ctx, ctx.Err(), began)
+	}
 	for name, check := range map[string]func(context.Context) error{"fails": fails, "hangs": hangs} {
 		synctest.Test(t, func(t *testing.T) {
 			var schedule Schedule

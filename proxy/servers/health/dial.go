@@ -1,11 +1,13 @@
 package health
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"syscall"
 	"time"
 
@@ -14,97 +16,136 @@ import (
 	"sttcp/takeover/hostnet"
 )
 
-// unansweredSYNError is the timeout of a handshake for which the kernel confirms that the server did not answer in time. Any
-// other timeout can also mean that this daemon was starved of CPU time and missed the answer.
-type unansweredSYNError struct{ error }
-
-func (e unansweredSYNError) Unwrap() error { return e.error }
-
-func isSYNUnanswered(err error) bool {
-	_, isUnanswered := errors.AsType[unansweredSYNError](err)
-	return isUnanswered
-}
+// This file opens connections to servers. It does not call net.Dialer.Dial, whose timeout begins before the SYN is sent, and which
+// discards a completed handshake if the daemon wakes up after the deadline. Of a net.Dialer, it uses only Control and Timeout.
 
 // errConntrackFull is wrapped by the timeout of a handshake whose SYN may never have left this host.
 var errConntrackFull = errors.New("this host's conntrack table is full")
 
-// dial connects within d.Timeout. It returns an unansweredSYNError if the socket is still waiting for the SYN-ACK and the SYN
-// was sent at least half the timeout ago. A more recent SYN means that the daemon stalled before sending it.
-func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, error) {
-	socket := socketCopy{fd: -1} // package net closes its descriptor on a timeout
-	defer socket.close()
-	prepare := d.Control
-	d.Control = func(network, address string, raw syscall.RawConn) error {
-		if prepare != nil {
-			if err := prepare(network, address, raw); err != nil {
-				return err
-			}
-		}
-		return raw.Control(socket.open)
+// dial connects to a server, which has d.Timeout to answer the SYN. It also returns when the SYN was sent.
+func dial(ctx context.Context, d net.Dialer, addr netip.AddrPort) (conn *net.TCPConn, sentAt time.Time, err error) {
+	a, err := sendSYN(d, addr)
+	if err != nil {
+		return nil, time.Now(), err
 	}
-	conn, err := d.DialContext(ctx, "tcp", addr.String())
-	switch {
-	case err == nil || !socket.awaitsSYNACK():
-	case hostnet.ConntrackOverflowedSince(socket.openedAt):
-		return nil, fmt.Errorf("%w: %w", err, errConntrackFull)
-	case time.Since(socket.openedAt) >= d.Timeout/2:
-		return nil, unansweredSYNError{err}
-	}
-	return conn, err
+	conn, err = a.finish(ctx, d.Timeout)
+	return conn, a.sentAt, err
 }
 
 // dialTwice is like dial, but opens a second connection if the first is still unanswered after two thirds of d.Timeout. The kernel
 // would repeat a lost SYN only after a second, so a single packet would decide the check. The first attempt continues meanwhile,
-// because the server may merely be distant.
-func dialTwice(ctx context.Context, d net.Dialer, addr netip.AddrPort) (net.Conn, error) {
+// because the server may merely be distant. The second attempt gets its third of the time however late it begins, because a paused
+// virtual machine may have lost the first reply.
+func dialTwice(ctx context.Context, d net.Dialer, addr netip.AddrPort) (conn *net.TCPConn, sentAt time.Time, err error) {
+	first, err := sendSYN(d, addr)
+	if err != nil {
+		return nil, time.Now(), err
+	}
+	headStart := d.Timeout * 2 / 3
+	if first.await(ctx, headStart) || ctx.Err() != nil {
+		conn, err = first.finish(ctx, 0)
+		return conn, first.sentAt, err
+	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	retried := make(chan net.Conn, 1)
-	retry := time.AfterFunc(d.Timeout*2/3, func() {
-		conn, err := d.DialContext(ctx, "tcp", addr.String())
-		retried <- conn
-		if err == nil {
+	var second *net.TCPConn
+	var resentAt time.Time
+	retried := make(chan struct{})
+	go func() {
+		defer close(retried)
+		second, resentAt, _ = dial(ctx, net.Dialer{Control: d.Control, Timeout: d.Timeout - headStart}, addr)
+		if second != nil {
 			cancel()
 		}
-	})
-	first, err := dial(ctx, d, addr)
-	if retry.Stop() {
-		return first, err
+	}()
+	if conn, err = first.finish(ctx, d.Timeout); !errors.Is(err, os.ErrDeadlineExceeded) {
+		cancel()
 	}
-	cancel()
-	second := <-retried
+	<-retried
 	if second == nil {
-		return first, err
+		return conn, first.sentAt, err
 	}
-	if first != nil {
-		_ = first.Close()
-	}
-	return second, nil
+	_ = closeIfAny(conn)
+	return second, resentAt.Add(-headStart), nil
 }
 
-// socketCopy is a duplicate of a socket's descriptor.
-type socketCopy struct {
-	fd       int // -1: none
-	openedAt time.Time
+// attempt is a socket that has sent its SYN.
+type attempt struct {
+	to               netip.AddrPort
+	file             *os.File
+	raw              syscall.RawConn
+	openedAt, sentAt time.Time // before and after the SYN was sent
 }
 
-// open duplicates a descriptor. If the process has no descriptor left, the socket's state stays unknown.
-func (s *socketCopy) open(original uintptr) {
-	s.close()
-	if fd, err := unix.FcntlInt(original, unix.F_DUPFD_CLOEXEC, 0); err == nil {
-		s.fd, s.openedAt = fd, time.Now()
+// sendSYN begins a TCP handshake. The caller must call finish.
+func sendSYN(d net.Dialer, addr netip.AddrPort) (*attempt, error) {
+	ip := addr.Addr().Unmap()
+	a := &attempt{to: netip.AddrPortFrom(ip, addr.Port()), openedAt: time.Now()}
+	network, family := "tcp6", unix.AF_INET6
+	if ip.Is4() {
+		network, family = "tcp4", unix.AF_INET
 	}
-}
-
-func (s *socketCopy) close() {
-	if s.fd >= 0 {
-		unix.Close(s.fd)
-		s.fd = -1
+	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, a.failure(os.NewSyscallError("socket", err))
 	}
+	a.file = os.NewFile(uintptr(fd), "socket")
+	a.raw, _ = a.file.SyscallConn() // it fails only for a nil file
+	if d.Control != nil {
+		err = d.Control(network, a.to.String(), a.raw)
+	}
+	if err == nil {
+		err = os.NewSyscallError("connect", unix.Connect(fd, sockaddr(a.to)))
+	}
+	if err != nil && !errors.Is(err, unix.EINPROGRESS) {
+		_ = a.file.Close()
+		return nil, a.failure(err)
+	}
+	a.sentAt = time.Now()
+	return a, nil
 }
 
-// awaitsSYNACK reports whether the socket is known to be in the SYN-SENT state.
-func (s *socketCopy) awaitsSYNACK() bool {
-	info, err := unix.GetsockoptTCPInfo(s.fd, unix.IPPROTO_TCP, unix.TCP_INFO)
-	return err == nil && info.State == unix.BPF_TCP_SYN_SENT
+// await waits until the handshake has ended, its SYN is older than limit, or ctx ends. The socket's state alone decides the result.
+func (a *attempt) await(ctx context.Context, limit time.Duration) (hasEnded bool) {
+	isOver := func(uintptr) bool { return tcpInfo(a.raw).State != unix.BPF_TCP_SYN_SENT }
+	defer limitWait(ctx, a.file, a.sentAt.Add(limit))()
+	return a.raw.Write(isOver) == nil || isOver(0)
+}
+
+// finish awaits the end of the handshake, and returns the connection.
+func (a *attempt) finish(ctx context.Context, limit time.Duration) (*net.TCPConn, error) {
+	defer a.file.Close()
+	if !a.await(ctx, limit) {
+		if hostnet.ConntrackOverflowedSince(a.openedAt) {
+			return nil, fmt.Errorf("%w: %w", a.failure(os.ErrDeadlineExceeded), errConntrackFull)
+		}
+		return nil, a.failure(cmp.Or(ctx.Err(), os.ErrDeadlineExceeded))
+	}
+	// A SYN counts as one byte. The handshake has passed even if the server has reset the connection since.
+	if isAccepted := tcpInfo(a.raw).Bytes_acked > 0; !isAccepted {
+		return nil, a.failure(os.NewSyscallError("connect", a.socketError()))
+	}
+	conn, err := net.FileConn(a.file)
+	if err != nil {
+		return nil, a.failure(err)
+	}
+	return conn.(*net.TCPConn), nil
+}
+
+// socketError returns the reason why the kernel has ended the handshake.
+func (a *attempt) socketError() error {
+	errno, err := unix.GetsockoptInt(int(a.file.Fd()), unix.SOL_SOCKET, unix.SO_ERROR)
+	return cmp.Or(err, error(unix.Errno(errno)))
+}
+
+// failure returns an error in the form that package net uses, which isOfConnect recognizes.
+func (a *attempt) failure(cause error) error {
+	return &net.OpError{Op: "dial", Net: "tcp", Addr: net.TCPAddrFromAddrPort(a.to), Err: cause}
+}
+
+func sockaddr(addr netip.AddrPort) unix.Sockaddr {
+	if addr.Addr().Is4() {
+		return &unix.SockaddrInet4{Addr: addr.Addr().As4(), Port: int(addr.Port())}
+	}
+	return &unix.SockaddrInet6{Addr: addr.Addr().As16(), Port: int(addr.Port())}
 }

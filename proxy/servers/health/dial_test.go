@@ -7,7 +7,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -35,41 +34,6 @@ func dropAll(raw syscall.RawConn) (err error) {
 		err = unix.SetsockoptSockFprog(int(fd), unix.SOL_SOCKET, unix.SO_ATTACH_FILTER, filter)
 	})
 	return errors.Join(controlErr, err)
-}
-
-func TestKernelConfirmsSilence(t *testing.T) {
-	const timeout = 50 * ms
-	silent := silentPort(t)
-	closed, stop := serve(t, "127.0.0.1:0", nil)
-	stop()
-	stallBeforeSYN := func(string, string, syscall.RawConn) error { time.Sleep(2 * timeout); return nil }
-	for name, tc := range map[string]struct {
-		dialer net.Dialer
-		to     netip.AddrPort
-		want   bool
-	}{
-		"a silent server":                  {net.Dialer{Timeout: timeout}, silent, true},
-		"a refusal":                        {net.Dialer{Timeout: patient}, closed, false},
-		"the daemon stalls before the SYN": {net.Dialer{Timeout: timeout, Control: stallBeforeSYN}, silent, false},
-	} {
-		if _, err := dial(t.Context(), tc.dialer, tc.to); !isOfConnect(err) || isSYNUnanswered(err) != tc.want {
-			t.Errorf("%s: %#v", name, err)
-		}
-	}
-}
-
-// A daemon that stalls after the SYN finds that the kernel has completed the handshake meanwhile.
-func TestCompletedHandshakeIsNoSilence(t *testing.T) {
-	addr, _ := serve(t, "127.0.0.1:0", nil)
-	socket := socketCopy{fd: -1}
-	defer socket.close()
-	d := net.Dialer{Control: func(_, _ string, raw syscall.RawConn) error { return raw.Control(socket.open) }}
-	conn, err := d.Dial("tcp", addr.String())
-	labtest.Must(t, err)
-	conn.Close()
-	if socket.awaitsSYNACK() {
-		t.Error("an answered SYN counts as unanswered")
-	}
 }
 
 // A check passes if only its first SYN is lost. The timeout is below the second after which the kernel would repeat that SYN.
@@ -106,21 +70,22 @@ func TestSecondSYN(t *testing.T) {
 	}
 }
 
-// The first attempt stays valid after the second has begun, so the whole timeout is available for a round trip.
+// The first attempt stays valid after the second has begun, so the whole timeout is available for a round trip. The reply arrives when
+// the kernel repeats the first SYN, after 3 s.
 func TestDistantServerPassesCheck(t *testing.T) {
+	t.Parallel()
 	labtest.NeedRoot(t)
 	addr, _ := serve(t, "127.0.0.1:0", nil)
-	var attempts atomic.Int64
-	hasRetried := make(chan struct{})
-	d := net.Dialer{Timeout: 3 * time.Second, Control: func(_, _ string, raw syscall.RawConn) error {
-		if attempts.Add(1) == 1 {
-			<-hasRetried
-			return nil
+	var first syscall.RawConn
+	d := net.Dialer{Timeout: 3600 * ms, Control: func(_, _ string, raw syscall.RawConn) error {
+		if first == nil {
+			first = raw
+			return dropAll(raw)
 		}
-		defer close(hasRetried)
-		return dropAll(raw)
+		admitAll := func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_DETACH_FILTER, 0) }
+		return errors.Join(first.Control(admitAll), dropAll(raw))
 	}}
-	conn, err := dialTwice(t.Context(), d, addr)
+	conn, _, err := dialTwice(t.Context(), d, addr)
 	labtest.Must(t, err)
 	conn.Close()
 }

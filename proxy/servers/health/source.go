@@ -58,11 +58,7 @@ func bind(fd int, from netip.Addr) error {
 	}
 	for range bindAttempts {
 		port := int(SourcePorts.First) + rand.IntN(int(SourcePorts.Last-SourcePorts.First)+1)
-		var at unix.Sockaddr = &unix.SockaddrInet6{Addr: from.As16(), Port: port}
-		if from.Is4() {
-			at = &unix.SockaddrInet4{Addr: from.As4(), Port: port}
-		}
-		if err = unix.Bind(fd, at); !errors.Is(err, unix.EADDRINUSE) {
+		if err = unix.Bind(fd, sockaddr(netip.AddrPortFrom(from, uint16(port)))); !errors.Is(err, unix.EADDRINUSE) {
 			break
 		}
 	}

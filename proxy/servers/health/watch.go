@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -196,10 +197,10 @@ func (w *RestartWatch) dial(ctx context.Context) *net.TCPConn {
 	}
 	for _, path := range paths {
 		dialer := path.Dialer()
-		dialer.KeepAliveConfig = keepAlives
 		dialer.Timeout = keepAliveEvery
-		if conn, err := dialer.DialContext(ctx, "tcp", path.To.String()); err == nil {
-			return conn.(*net.TCPConn)
+		if conn, _, err := dial(ctx, dialer, path.To); err == nil {
+			_ = conn.SetKeepAliveConfig(keepAlives) // it fails only if the connection has ended, which extend notices
+			return conn
 		}
 	}
 	return nil
@@ -281,7 +282,9 @@ func (r *sentinelRenewal) remove(ended *net.TCPConn) {
 func (r *sentinelRenewal) advance(ctx context.Context) {
 	switch c := r.chain(); {
 	case !r.askedAt.IsZero():
-		r.setUnresponsive(c.wasRenewed())
+		if isOpenAtServer(c.conns[1]) { // otherwise the program has responded, and its close is about to be reported
+			r.setUnresponsive(c.wasRenewed())
+		}
 	case len(c.conns) == 2:
 		r.askToClose()
 	case r.candidate == nil:
@@ -440,11 +443,15 @@ func ageOf(conn *net.TCPConn) time.Duration { return milliseconds(infoOf(conn).L
 func milliseconds(n uint32) time.Duration { return time.Duration(n) * time.Millisecond }
 
 // infoOf returns a connection's TCP_INFO, or the zero value if the connection is closed.
-func infoOf(conn *net.TCPConn) (info unix.TCPInfo) {
+func infoOf(conn *net.TCPConn) unix.TCPInfo {
 	socket, err := conn.SyscallConn()
 	if err != nil {
-		return info
+		return unix.TCPInfo{}
 	}
+	return tcpInfo(socket)
+}
+
+func tcpInfo(socket syscall.RawConn) (info unix.TCPInfo) {
 	_ = socket.Control(func(fd uintptr) { // it fails only if the connection is closed
 		if now, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 			info = *now

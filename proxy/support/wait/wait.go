@@ -50,17 +50,43 @@ func HasOverslept(now, deadline time.Time) bool {
 	return !deadline.IsZero() && now.Sub(deadline) > precision
 }
 
-// WithRunningTimeout is like context.WithTimeout, but does not count time during which this process was stopped or starved of
-// CPU. Use it where a stall of this process would otherwise be blamed on a peer.
-func WithRunningTimeout(parent context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
-	ctx, cancel := context.WithCancel(parent)
-	go func() {
-		defer cancel()
-		for left := timeout; left > 0; left -= precision {
-			if !Sleep(ctx, min(left, precision)) {
-				return
-			}
+// AfterRunning is like time.AfterFunc, but does not count time during which this process was stopped or starved of CPU. Use it where a
+// stall of this process would otherwise be blamed on a peer. stop reports whether it has prevented the call of f. It waits for a call
+// that has begun, so f must not call stop.
+func AfterRunning(d time.Duration, f func()) (stop func() bool) {
+	var mu sync.Mutex // guards d, timer and isPending
+	var timer *time.Timer
+	isPending := true
+	mu.Lock()
+	defer mu.Unlock()
+	timer = time.AfterFunc(min(d, precision), func() {
+		mu.Lock()
+		defer mu.Unlock()
+		switch d -= precision; {
+		case !isPending:
+		case d > 0:
+			timer.Reset(min(d, precision))
+		default:
+			isPending = false
+			f()
 		}
-	}()
-	return ctx, cancel
+	})
+	return func() (wasPending bool) {
+		mu.Lock()
+		defer mu.Unlock()
+		timer.Stop()
+		wasPending, isPending = isPending, false
+		return wasPending
+	}
+}
+
+// WithRunningTimeout is like context.WithTimeout, but counts time as AfterRunning does. After the timeout, context.Cause returns
+// context.DeadlineExceeded.
+func WithRunningTimeout(parent context.Context, timeout time.Duration) (context.Context, context.CancelFunc) {
+	ctx, cancel := context.WithCancelCause(parent)
+	stop := AfterRunning(timeout, func() { cancel(context.DeadlineExceeded) })
+	return ctx, func() {
+		stop()
+		cancel(nil)
+	}
 }

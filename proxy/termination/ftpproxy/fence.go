@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"sttcp/proxy/support/wait"
 	"sttcp/proxy/termination/ftpproxy/wire"
 )
 
@@ -35,11 +36,15 @@ func (l *leg) needsFence(reply wire.Reply) bool {
 // readUpToFence returns the whole reply that begins with first. If the fence fails, first is still valid, and the session learns of
 // the connection's end at its next read, as if the server had closed the connection after its reply.
 func (l *leg) readUpToFence(first wire.Reply) wire.Reply {
-	fence := wire.Fence{Name: cryptorand.Text(), Changes: rand.Uint64()} // both generators are unpredictable
+	fence := wire.Fence{Name: cryptorand.Text(), Changes: rand.Uint64()}   // both generators are unpredictable
+	interrupt := func() { _ = l.control.SetReadDeadline(time.Unix(1, 0)) } // it fails only if the socket is closed
+	stop := func() bool { return true }
 	rest, err := l.control.reader.UpToFence(fence, func(line string) {
+		stop()
 		l.control.send(line)
-		_ = l.control.SetReadDeadline(time.Now().Add(l.service.LagLimit())) // it fails only if the socket is closed
+		stop = wait.AfterRunning(l.service.LagLimit(), interrupt)
 	})
+	stop()
 	_ = l.control.SetReadDeadline(time.Time{})
 	if err == nil {
 		return first.Extend(rest)

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"sttcp/proxy/support/panics"
+	"sttcp/proxy/support/wait"
 	"sttcp/proxy/termination/ftpproxy/wire"
 	"sttcp/proxy/types/conn"
 )
@@ -37,15 +38,15 @@ func (l *leg) await() (end func()) {
 // examineSilence abandons the leg if its server is hung. Otherwise the wait continues.
 func (l *leg) examineSilence() {
 	defer panics.Contain(l.drop)
-	wait := l.waits.Load()
-	if hasEnded := wait%2 == 0; hasEnded {
+	current := l.waits.Load()
+	if hasEnded := current%2 == 0; hasEnded {
 		return
 	}
 	others := withFirst(l.server.ID, l.serversUp())[1:]
 	greets := func(server uint16) bool { return l.probe(l.realClient, server).hasGreeted }
 	hangs := len(others) > 0 && l.probe(l.realClient, l.server.ID).isSilent && slices.ContainsFunc(others, greets)
 	switch {
-	case l.waits.Load() != wait:
+	case l.waits.Load() != current:
 	case hangs:
 		l.warn("an FTP server hangs, and a session continues without it")
 		l.giveUp()
@@ -68,7 +69,7 @@ func (h *Handler) probe(realClient conn.RealClient, server uint16) *greetingProb
 	h.probesMu.Unlock()
 
 	defer close(p.done)
-	ctx, cancel := context.WithTimeout(context.Background(), h.service.LagLimit()/2)
+	ctx, cancel := wait.WithRunningTimeout(context.Background(), h.service.LagLimit()/2)
 	defer cancel()
 	l := h.newLeg(ctx, realClient, server)
 	greeting := l.connect()

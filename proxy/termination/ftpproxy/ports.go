@@ -1,6 +1,7 @@
 package ftpproxy
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -211,15 +212,16 @@ func (l *leg) receivePort() wire.Reply {
 
 // dialPassive connects to l.passive. On success, l.data is set.
 func (l *leg) dialPassive() error {
-	ctx, cancel := context.WithTimeout(l.ctx, l.service.LagLimit())
+	ctx, cancel := wait.WithRunningTimeout(l.ctx, l.service.LagLimit())
 	defer cancel()
 	port := l.passive.Port()
 	l.passive = netip.AddrPort{}
 	socket, err := l.service.DialPort(ctx, l.realClient, l.server.ID, port)
-	if err == nil {
-		l.data = newDataConn(l.ctx, socket)
+	if err != nil {
+		return cmp.Or(context.Cause(ctx), err)
 	}
-	return err
+	l.data = newDataConn(l.ctx, socket)
+	return nil
 }
 
 // openData connects to the server for the next transfer, unless it is already connected. After a positive reply, l.data is set.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"sttcp/proxy/support/panics"
+	"sttcp/proxy/support/wait"
 	"sttcp/proxy/termination"
 	"sttcp/proxy/termination/ftpproxy/mirror"
 	"sttcp/proxy/termination/ftpproxy/wire"
@@ -137,7 +138,7 @@ func callSequentially(legs []*leg, lagLimit time.Duration, ask func(*leg) wire.R
 	for _, l := range legs {
 		inTime := func() bool { return true }
 		if responses.Leading() != wire.Lost {
-			inTime = time.AfterFunc(time.Since(began)+lagLimit, l.giveUp).Stop
+			inTime = wait.AfterRunning(time.Since(began)+lagLimit, l.giveUp)
 		}
 		responses = append(responses, mirror.Response{Server: l.server.ID, Reply: ask(l)})
 		inTime()

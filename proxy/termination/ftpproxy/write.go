@@ -168,7 +168,7 @@ func (w *writeExecutor) open(legs []*leg) mirror.Responses {
 // replaceEnded replaces each leg whose server has closed the session.
 func (s *session) replaceEnded(legs []*leg) {
 	for i, l := range legs {
-		inTime := time.AfterFunc(transferLagFactor*s.service.LagLimit(), l.giveUp).Stop
+		inTime := wait.AfterRunning(transferLagFactor*s.service.LagLimit(), l.giveUp)
 		l.askFinal("NOOP")
 		if inTime() && l.wasClosedByServer() {
 			legs[i] = s.legAt(l.server.ID)

@@ -11,6 +11,7 @@ import (
 
 	"sttcp/configs"
 	"sttcp/proxy/protocol"
+	"sttcp/proxy/support/wait"
 	"sttcp/proxy/termination"
 	"sttcp/proxy/types/conn"
 )
@@ -37,7 +38,7 @@ func (h *Handler) ServeReencryptor(ctx context.Context, leg *net.TCPConn, server
 
 // connect opens the connection to a server for the client named in a leg's PROXY header.
 func (h *Handler) connect(ctx context.Context, leg *net.TCPConn, server uint16) (stream, *closeTracker, error) {
-	opening, cancel := context.WithTimeout(ctx, connectTimeout)
+	opening, cancel := wait.WithRunningTimeout(ctx, connectTimeout)
 	defer cancel()
 	defer context.AfterFunc(opening, func() { termination.Reset(leg) })()
 	realClient, err := readRealClient(leg)

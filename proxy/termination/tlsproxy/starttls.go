@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sttcp/proxy/protocol/starttls"
+	"sttcp/proxy/support/wait"
 	"sttcp/proxy/termination"
 	"sttcp/proxy/types/conn"
 )
@@ -249,7 +250,7 @@ func (s *serverStartTLS) readPlain() (*chunk, error) {
 func (s *serverStartTLS) shakeHands() error {
 	s.writing.Lock()
 	defer s.writing.Unlock()
-	ctx, cancel := context.WithTimeout(s.ctx, connectTimeout)
+	ctx, cancel := wait.WithRunningTimeout(s.ctx, connectTimeout)
 	defer cancel()
 	secure, err := handshake(ctx, s.socket, nil, tls.Client, s.handler.configFor(s.server, termination.ClientHello{}))
 	if err != nil {

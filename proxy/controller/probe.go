@@ -22,18 +22,20 @@ type legProbe struct {
 }
 
 // awaitAnswer finds out whether a server still has its older connections, which would rule out a restart. It waits until the
-// server answers on one of them, or none is left to answer.
+// server answers on one of them, or none is left to answer. It looks once more after ctx has ended, because the answer
+// may have arrived during the last pause.
 func (p legProbe) awaitAnswer(ctx context.Context, probe servers.ProbeLegs, monitor *health.Monitor) servers.ProbeResult {
 	for {
-		began := time.Now()
+		began, isLastLook := time.Now(), ctx.Err() != nil
 		answer, isPending := p.answerOfLegs(probe)
 		lastSeenAt, isOpen := monitor.Watch(probe.Server).LastSeen(probe.OpenedBy)
 		if answer == servers.KeptConnection || lastSeenAt.After(probe.Since) {
 			return servers.KeptConnection
 		}
-		if !isPending && !isOpen || !inventory.Pause(ctx, began) {
+		if !isPending && !isOpen || isLastLook {
 			return answer
 		}
+		inventory.Pause(ctx, began)
 	}
 }
 

@@ -53,6 +53,9 @@ func TestVotesAreKept(t *testing.T) {
 		t.Fatal("another node's request is not refused")
 	}
 	v.vote("g2", next)
+	if len(replies) != 1 || (<-replies).Granted != 0 {
+		t.Fatal("the ballot is not promised at once, or is granted before it is on disk")
+	}
 	if err := v.save(); err != nil {
 		t.Fatal(err)
 	}
@@ -71,7 +74,8 @@ func TestRenewalPassesSlowDisk(t *testing.T) {
 	if err := errors.Join(v.save(), v.close()); err != nil {
 		t.Fatal(err)
 	}
-	<-replies
+	<-replies    // the promise
+	<-replies    // the grant
 	v.file = nil // so the next write opens the file, which waits until disk is closed, see fcntl(2)
 	disk, err := os.Open(votesPath(cfg.Node))
 	if err != nil {

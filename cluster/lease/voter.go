@@ -84,8 +84,8 @@ func (v *Voter) Begin(scope AddressScope, first []byte) {
 	}
 }
 
-// Vote handles a node's request. A relinquishment gets no reply. The grant of a new ballot is delayed until the ballot is on
-// disk, so that a restart cannot forget it; EndWrite returns that reply.
+// Vote handles a node's request. A relinquishment gets no reply. A new ballot is promised at once, but granted only when it is on
+// disk, so that a restart cannot forget it; EndWrite returns that second reply.
 func (v *Voter) Vote(now int64, node string, r Request) (a Reply, hasReply bool) {
 	v.state.Promises = slices.Clone(v.state.Promises)
 	if r.Relinquish {
@@ -118,7 +118,7 @@ func (v *Voter) Vote(now int64, node string, r Request) (a Reply, hasReply bool)
 	if v.isDirty || v.writing != nil {
 		p.unanswered = &r
 	}
-	return v.grant(node, r)
+	return v.grant(node, r), true
 }
 
 // release ends the lease that a node obtained with a ballot.
@@ -177,14 +177,14 @@ func (v *Voter) accept(value Value) {
 	v.isDirty = true
 }
 
-// grant returns the reply to a granted request, or false if the ballot is not on disk yet. It grants no more than the length
-// on disk, because after a restart the voter would honour only that length.
-func (v *Voter) grant(node string, r Request) (a Reply, isStored bool) {
+// grant returns the reply to a request whose ballot the voter has promised. It grants no more than the length on disk, because after a
+// restart the voter would honour only that length. So it grants nothing while the ballot is not on disk.
+func (v *Voter) grant(node string, r Request) Reply {
 	i := v.stored.find(node, r.Ballot)
 	if i < 0 {
-		return Reply{}, false
+		return v.reply(r, 0)
 	}
-	return v.reply(r, min(r.Length, v.stored.Promises[i].Length)), true
+	return v.reply(r, min(r.Length, v.stored.Promises[i].Length))
 }
 
 func (v *Voter) reply(r Request, granted time.Duration) Reply {
@@ -239,7 +239,7 @@ func (v *Voter) EndWrite() map[string][]Reply {
 		if p.unanswered == nil {
 			continue
 		}
-		if a, isStored := v.grant(p.Grantee, *p.unanswered); isStored {
+		if a := v.grant(p.Grantee, *p.unanswered); a.Granted > 0 {
 			replies[p.Grantee] = append(replies[p.Grantee], a)
 		}
 		if !v.isDirty {

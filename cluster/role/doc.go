@@ -9,18 +9,25 @@
 // # When the lease is late
 //
 // Giving up a virtual IP is costly: it resets the TLS, SSH and FTP clients, and interrupts the stateless services at the same
-// address. Three rules keep a gateway from doing so merely because a disk, the network or a restart is slow (see whyStepDown).
+// address. These rules keep a gateway from doing so merely because a disk, the network or a restart is slow (see whyStepDown).
 //
 // Renewing the lease never waits for a disk. Once a voter has the ballot on disk, it answers each renewal at once, and reports
 // which decisions it has stored so far. So a slow disk delays new decisions, but the lease does not expire.
 //
 // An expired lease only pauses the stateful services. The gateway keeps the address, and asks for the lease again with a new
-// ballot. It becomes standby only in two cases:
+// ballot. It becomes standby only in three cases:
 //
 //   - The voters show that another gateway has been elected since. If it stayed active, the gateway would continue with old
 //     decisions and sequence numbers.
-//   - Five leases have passed. Without this limit the pause would never end, because no standby takes over while the address
-//     replies.
+//   - For five leases, no majority has promised its ballot. Without this limit the pause would never end, because no standby takes
+//     over while the address replies. A voter promises at once, even while its disk is writing. The time in which the daemon has
+//     stalled does not count, because replies may wait unread.
+//   - A majority has promised its ballot, but five leases and ten seconds have not been enough to get the lease. Either the daemon is
+//     starved, or a disk hangs and the gateway cannot reach enough other voters. The gateway then lets the standbys ask first. The time
+//     in which a majority is still writing does not count, because no other gateway could get the lease either.
+//
+// A successor that is missing connections makes the backups stale. So a standby that is not in sync first gives the previous gateway some
+// seconds to return (cluster/role/candidacy.go).
 //
 // Before a planned restart, the daemon gets a lease of five times `cluster.timing.lease`, and extends the address's lifetime to
 // match. That applies to a reload and to `systemctl restart`. The data plane keeps serving on this lease while no daemon runs. A

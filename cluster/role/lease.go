@@ -10,9 +10,12 @@ import (
 )
 
 const (
-	// pauseLeases is how many lease periods an active gateway tries to regain its lease before it stands by. Stateful services pause during
+	// pauseLeases is for how many lease periods an active gateway may lack a majority before it stands by. Stateful services pause during
 	// that time. Without this limit they could pause forever, because no standby takes over while the address replies.
 	pauseLeases = 5
+	// promiseTime is how much longer the gateway waits if a majority has promised its ballot. Without this limit, a gateway whose disk
+	// hangs, and which reaches only the witness, would keep the address from a standby that could serve.
+	promiseTime = 10 * time.Second
 	// restartLeases is the length of the extended lease that covers a planned restart of the daemon, in lease periods. BGP's graceful
 	// restart (RFC 4724) is based on the same idea.
 	restartLeases = 5
@@ -29,7 +32,8 @@ const (
 type leasePeriod struct {
 	leads    bool          // Step has already returned Lead
 	until    time.Time     // end of the lease, as last given to the data plane
-	waited   time.Duration // time without the lease, not counting stalls of this daemon
+	waited   time.Duration // time without the lease, while another gateway might have got it; see countWait
+	unheard  time.Duration // time since a majority last promised this gateway's ballot; see countWait
 	proposal *QuorumWrite  // the last call of Propose
 	whyEnded StandbyReason
 }
@@ -88,7 +92,6 @@ func (m *StateMachine) HandleReply(now time.Time, node string, a lease.Reply) {
 	hasAdvanced := m.candidate.HandleReply(now.UnixNano(), node, a)
 	if hasAdvanced && m.candidate.Phase() == lease.Elected {
 		m.requestedAt = time.Time{}
-		m.leasePeriod.waited = 0 // a majority is reachable, so allow it the full time to write the value
 	}
 }
 
@@ -148,18 +151,36 @@ func (m *StateMachine) followLease(now time.Time) {
 	if m.State().IsCandidate && m.holdsLease(now) {
 		m.Win(now)
 	}
+	m.followHolder()
 	if !m.isActive() {
 		return
 	}
 	if m.holdsLease(now) {
-		m.leasePeriod.waited = 0
+		m.leasePeriod.waited, m.leasePeriod.unheard = 0, 0
 		m.continueWrite()
 	} else {
-		m.leasePeriod.waited += min(now.Sub(m.steppedAt), m.c.Heartbeat)
+		m.countWait(now)
 	}
 	m.leasePeriod.whyEnded = m.whyStepDown()
 	if m.leasePeriod.whyEnded != "" {
 		m.StepDown(now, m.leasePeriod.whyEnded == superseded)
+	}
+	if m.leasePeriod.whyEnded == tooSlow {
+		m.candidacy.yieldsUntil = now.Add(returnTime + yieldLeases*m.c.Timeout)
+	}
+}
+
+// countWait counts the time since the last step, in which this active gateway had no lease.
+func (m *StateMachine) countWait(now time.Time) {
+	p, elapsed := &m.leasePeriod, now.Sub(m.steppedAt)
+	support := m.candidate.Support(now.Add(-m.c.LeaseLength).UnixNano())
+	if support != lease.AwaitsDisks {
+		p.waited += min(elapsed, m.c.Heartbeat) // a stall counts a little, so that a starved gateway makes way in the end
+	}
+	if support != lease.NoMajority {
+		p.unheard = 0
+	} else if hasStalled := elapsed > m.c.Heartbeat; !hasStalled { // after a stall, the voters' replies may wait unread
+		p.unheard += elapsed
 	}
 }
 
@@ -170,8 +191,11 @@ func (m *StateMachine) whyStepDown() StandbyReason {
 	if m.hasBegunToServe() && m.candidate.IsSuperseded() {
 		return superseded
 	}
-	if m.leasePeriod.waited >= pauseLeases*m.c.Timeout {
+	if m.leasePeriod.unheard >= pauseLeases*m.c.Timeout {
 		return noMajority
+	}
+	if m.leasePeriod.waited >= pauseLeases*m.c.Timeout+promiseTime {
+		return tooSlow
 	}
 	return ""
 }

@@ -14,14 +14,20 @@ import (
 var schedules = flag.Int("schedules", 600, "random schedules")
 
 // TestRandom starts a cluster, and disturbs it. No service may ever have two holders, lose a decision, or continue with old
-// sequence numbers. The start gives the lease to one gateway for good, lateness moves nothing, and the cluster always settles.
+// sequence numbers. The start gives the lease to one gateway for good, lateness moves nothing and costs no backup, and the cluster
+// always settles.
 func TestRandom(t *testing.T) {
 	for _, seed := range labtest.Seeds(t, *schedules) {
 		w := newWorld(seed)
 		w.startSlowly()
-		if seed%3 == 0 {
+		switch {
+		case seed%3 == 0:
 			w.beLate()
-		} else {
+		case seed%12 == 1:
+			w.stallBeforeSync()
+		case seed%60 == 2:
+			w.hangActiveDisk()
+		default:
 			w.fail()
 		}
 		if w.broken != nil {
@@ -128,7 +134,7 @@ func (w *world) beLate() {
 		mayPause := w.delaySomething()
 		w.settle()
 		w.require(mayPause || w.pauses == pauses, "a needless pause")
-		w.require(w.moves == 1, "a needless move")
+		w.require(w.moves == 1 && w.standBys == 0, "a needless move")
 	}
 	if w.broken == nil && w.IntN(4) == 0 {
 		w.setDisks(0)
@@ -140,7 +146,7 @@ func (w *world) beLate() {
 
 func (w *world) delaySomething() (mayPause bool) {
 	h := w.anyHost()
-	switch w.IntN(7) {
+	switch w.IntN(9) {
 	case 0:
 		w.setDisks(w.upTo(4 * leaseTime))
 		return false
@@ -168,8 +174,87 @@ func (w *world) delaySomething() (mayPause bool) {
 		for _, each := range w.hosts {
 			w.pause(each, d)
 		}
+	case 7:
+		w.takeSnapshotOfStorage()
+	case 8:
+		w.starve()
 	}
 	return true
+}
+
+// takeSnapshotOfStorage stops all disks for a long time, and lets the lease lapse. One of the other nodes may be paused too.
+func (w *world) takeSnapshotOfStorage() {
+	active, d := w.onlyHostWith(0), w.upTo(2*promiseTime)
+	if w.IntN(2) == 0 {
+		w.pause(w.hosts[(active.index+1)%len(w.hosts)], d)
+	}
+	w.setDisks(d)
+	w.pause(active, leaseTime)
+	w.pass(leaseTime + w.upTo(2*d)) // the disks may stay slow for the second write too, which has the value
+	w.setDisks(0)
+	w.pass(d)
+}
+
+// starve gives the daemons the processor so rarely that each reply is older than a lease when it is read.
+func (w *world) starve() {
+	for range 6 * pauseLeases {
+		for _, each := range w.hosts {
+			w.pause(each, leaseTime)
+		}
+		w.pass(leaseTime + step)
+	}
+}
+
+// stallBeforeSync restarts the standbys. While they receive the connections, the active gateway is away for so long that it loses the
+// address. It must get the address back, because any other gateway would make the backups stale. If it dies, they must take over.
+func (w *world) stallBeforeSync() {
+	w.setDisks(w.upTo(heartbeat))
+	w.switchOver(w.anyHost())
+	if w.settle(); w.broken != nil {
+		return
+	}
+	active, blindLeads := w.onlyHostWith(0), w.blindLeads
+	w.snapshot = forever
+	for _, h := range w.hosts {
+		if h != active && !h.isWitness {
+			w.kill(h, 0)
+		}
+	}
+	w.pass(2 * leaseTime)
+	switch w.IntN(3) {
+	case 0:
+		w.pause(active, w.upTo(returnTime+2*leaseTime))
+	case 1:
+		w.split(active, w.upTo(returnTime+pauseLeases*leaseTime))
+	case 2:
+		w.beginReload(active, w.upTo(returnTime+restartLeases*leaseTime))
+	}
+	w.pass(leaseTime)
+	w.settle()
+	w.require(w.blindLeads == blindLeads, "a slow gateway costs the backups")
+	w.kill(active, forever)
+	w.pass(returnTime + 6*leaseTime)
+	w.require(w.isServed(), "an endless wait for a dead gateway")
+}
+
+// hangActiveDisk hangs the active gateway's disk for good, and lets it reach only so many voters that it has a bare majority of
+// promises. A standby with a good disk must take over.
+func (w *world) hangActiveDisk() {
+	if w.broken != nil {
+		return
+	}
+	active := w.onlyHostWith(0)
+	w.setDisks(0)
+	active.fsync = forever
+	w.snapshot = forever * time.Duration(w.IntN(2))
+	others := slices.DeleteFunc(slices.Clone(w.hosts), func(h *host) bool { return h == active })
+	for _, other := range others[:len(others)/2] {
+		w.splitUntil[active.index][other.index] = forever
+		w.splitUntil[other.index][active.index] = forever
+	}
+	w.pause(active, leaseTime)
+	w.pass(promiseTime + returnTime + 2*pauseLeases*leaseTime)
+	w.require(w.isServed(), "a hung disk keeps the address")
 }
 
 // raiseFalseAlarm makes one gateway miss another gateway's messages. Then the address is silent for less than a lease.
@@ -290,7 +375,15 @@ func TestMutations(t *testing.T) {
 		{"a voter reports decisions from its memory", voter, "v.stored.valuesOf", "v.state.valuesOf"},
 
 		{"a short lapse ends the lease period", "lease.go", "pauseLeases = 5", "pauseLeases = 1"},
-		{"the daemon's own pause counts", "lease.go", "min(now.Sub(m.steppedAt), m.c.Heartbeat)", "now.Sub(m.steppedAt)"},
+		{"the daemon's own pause counts", "lease.go", "min(elapsed, m.c.Heartbeat)", "elapsed"},
+		{"unread replies count as silence", "lease.go", "elapsed > m.c.Heartbeat", "false"},
+		{"a voter is silent while it writes", voter, "return v.grant(node, r), true", "a = v.grant(node, r); return a, a.Granted > 0"},
+		{"the wait for all disks has a limit", "lease.go", "support != lease.AwaitsDisks", "true"},
+		{"writing the value is not writing", "../lease/support.go", "a.Granted == 0 || lacksValue", "a.Granted == 0 || lacksValue && false"},
+		{"promises are awaited forever", "lease.go", "return tooSlow", ""},
+		{"a slow gateway keeps the promises", "candidacy.go", " || now.Before(m.candidacy.yieldsUntil)", ""},
+		{"a gateway that is not in sync does not wait", "candidacy.go", " || m.awaitsLastHolder(now)", ""},
+		{"a gateway that is not in sync waits forever", "candidacy.go", "now.Sub(c.abandonedAt) < m.c.Timeout+returnTime", "true"},
 		{"another holder is ignored", "lease.go", "m.candidate.IsSuperseded()", "false"},
 		{"the pause has no end", "lease.go", "return noMajority", ""},
 		{"an expired address is renewed", "lifetime.go", "m.mustAwaitLease(now)", "false"},

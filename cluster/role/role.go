@@ -43,6 +43,7 @@ type StateMachine struct {
 	leaseLength time.Duration    // what the candidate asks for
 	requestedAt time.Time        // time of the last request; zero if the next request is urgent
 	leasePeriod leasePeriod
+	candidacy   candidacy
 
 	handover handoverState
 }

@@ -100,6 +100,7 @@ type daemon struct {
 	writtenAt  time.Duration
 	inbox      []message
 	lastSeenAt map[*host]time.Duration
+	heardSince map[*host]time.Duration // when the present stream from a gateway has opened
 	reload     *reload
 }
 
@@ -126,14 +127,18 @@ type world struct {
 	names      []string
 	splitUntil [5][5]time.Duration // the first host's messages do not reach the second host, but the addresses reply
 	isLossy    bool                // requests and replies are lost or reordered
+	snapshot   time.Duration       // how long a new stream takes to carry all connections
 
-	decisions byte           // the number of the last decision
-	stored    [services]byte // the last decision that Store has reported as stored
-	turns     [services]int  // how often a data plane has begun to serve
-	moves     int            // number of Activate effects
-	pauses    int            // number of steps in which a service was not served
-	log       []string
-	broken    error
+	decisions  byte           // the number of the last decision
+	stored     [services]byte // the last decision that Store has reported as stored
+	turns      [services]int  // how often a data plane has begun to serve
+	moves      int            // number of Activate effects
+	blindLeads int            // number of Lead effects that make the backups stale
+	lastLeader *host          // its table has the connections, even after a restart of its daemon
+	standBys   int            // number of StandBy effects
+	pauses     int            // number of steps in which a service was not served
+	log        []string
+	broken     error
 }
 
 func newWorld(seed uint64) *world {
@@ -193,7 +198,10 @@ func (w *world) start(h *host) {
 	w.record("%s starts with %v", h.name, h.file)
 	now := w.clock(h)
 	h.isOff = false
-	h.daemon = &daemon{voter: lease.NewVoter(w.names, h.disk, now.UnixNano()), lastSeenAt: map[*host]time.Duration{}}
+	h.daemon = &daemon{
+		voter: lease.NewVoter(w.names, h.disk, now.UnixNano()), lastSeenAt: map[*host]time.Duration{},
+		heardSince: map[*host]time.Duration{},
+	}
 	if h.isWitness {
 		return
 	}
@@ -338,10 +346,15 @@ func (w *world) receiveReports(h *host) {
 			h.lastSeenAt[other] = w.now
 		}
 		isClosed := w.reaches(other, h) && (other.daemon == nil || hasResponded)
+		if !hasResponded && (isClosed || w.now-h.lastSeenAt[other] >= leaseTime) {
+			h.heardSince[other] = w.now
+		}
 		for _, s := range h.shards {
 			if hasResponded && other.shard(s.name) != nil {
 				s.SetPeerReport(now, other.name, other.shard(s.name).Report(w.clock(other)))
-				s.SetPeerSentAll(now, other.name)
+				if w.now-h.heardSince[other] >= w.snapshot {
+					s.SetPeerSentAll(now, other.name)
+				}
 			} else if isClosed || w.now-h.lastSeenAt[other] >= leaseTime/2 {
 				s.RemovePeer(now, other.name)
 			}
@@ -388,6 +401,7 @@ func (w *world) carryOut(h *host, s *shard, effect Effect) {
 	case StandBy:
 		w.record("%s relinquishes %s: %s", h.name, s.name, effect.Reason)
 		h.addressUntil[s.address] = time.Time{}
+		w.standBys++
 		s.decided = nil
 		for _, service := range s.services {
 			h.leaseUntil[service], h.turn[service] = time.Time{}, 0
@@ -410,6 +424,10 @@ func (w *world) carryOut(h *host, s *shard, effect Effect) {
 		}
 	case Lead:
 		w.record("%s leads %s with ballot %d and decisions %v", h.name, s.name, effect.Ballot>>32, effect.Decisions)
+		if !effect.InSync && w.lastLeader != h {
+			w.blindLeads++
+		}
+		w.lastLeader = h
 		s.decided = make([]byte, services)
 		copy(s.decided, effect.Decisions)
 	case SetLease:

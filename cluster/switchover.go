@@ -12,7 +12,7 @@ import (
 )
 
 // Switchover makes another gateway active for a virtual IP that this gateway serves. If to is "", it chooses the best one. It returns when
-// the other gateway serves the virtual IP, or with an error if none has taken over within one lease period.
+// the other gateway serves the virtual IP. An error is either a refusal, after which nothing moves, or says that the outcome is unknown.
 func (l *LocalNode) Switchover(shard, to string) error {
 	e := l.Election(shard)
 	if e == nil {
@@ -28,7 +28,8 @@ func (e *ShardElection) switchOver(to string) error {
 	if _, err := e.chooseSuccessor(to); err != nil { // first, so that a refusal disturbs no client
 		return err
 	}
-	defer e.localShard.DisconnectClients(m.ctx, func() {})()
+	admitClients := sync.OnceFunc(e.localShard.DisconnectClients(m.ctx, func() {}))
+	defer admitClients()
 	e.readDecisions() // the successor must not miss a command that was just issued
 	successor, err := e.chooseSuccessor(to)
 	if err != nil {
@@ -38,18 +39,19 @@ func (e *ShardElection) switchOver(to string) error {
 	ctx, cancel := context.WithTimeout(m.ctx, m.timing().Lease)
 	defer cancel()
 	if !e.waitForStandby(ctx) {
-		return fmt.Errorf("%s did not take over virtual IP %s within %s", successor, shard, m.timing().Lease)
+		admitClients() // new clients must not wait for a successor that may be dead
 	}
 	ctx, cancel = context.WithTimeout(m.ctx, serveWithin)
 	defer cancel()
 	if e.await(ctx, (*role.StateMachine).IsServedElsewhere) != nil {
-		return fmt.Errorf("this gateway has relinquished virtual IP %s, but %s does not serve it yet; see sttcp status there",
-			shard, successor)
+		return fmt.Errorf("the outcome is unknown: %s does not serve virtual IP %s yet, but may still take it over; see sttcp status",
+			successor, shard)
 	}
 	return nil
 }
 
-// serveWithin limits the wait until a successor has received the connections and the lease.
+// serveWithin limits the wait until a successor has received the connections and the lease. No wait is long enough to report a failure,
+// because a stalled successor takes over whenever it reads the request.
 const serveWithin = 10 * time.Second
 
 // syncWithin limits the wait of a switchover for a standby that is not in sync. After a reload of either gateway, the standby receives all
@@ -105,7 +107,7 @@ func (e *ShardElection) preempt() {
 		var pause time.Duration
 		if err := e.switchOver(to); err != nil {
 			pause = preemptPause
-			e.log.Warn("the preferred gateway did not take over", "error", err, "retry_after", pause)
+			e.log.Warn("the preferred gateway has not taken over yet", "error", err, "retry_after", pause)
 		}
 		time.AfterFunc(pause, func() { e.isPreempting.Store(false) })
 	}()

@@ -32,11 +32,14 @@ type fixture struct {
 	addressReplies atomic.Bool
 	checks         atomic.Int64 // connections to the virtual IP
 	isDeaf         atomic.Bool  // the member drops all updates
+	stall          sync.RWMutex // while it is locked, the member leaves all updates unread
 	losesRequest   atomic.Bool  // the next request closes its stream
 	requests       atomic.Int64 // for sync promises, including those that were dropped
 }
 
 func (f *fixture) HandleUpdate(node string, update *link.Update) error {
+	f.stall.RLock()
+	defer f.stall.RUnlock()
 	if update.GetSyncPromiseRequest() != nil {
 		f.requests.Add(1)
 		if f.losesRequest.Swap(false) {
@@ -55,6 +58,7 @@ type fakePlane struct {
 	applied                          atomic.Int64 // batches
 	pledgedAt, pledgedUntil          atomic.Pointer[time.Time]
 	changesAtSyncPromise             atomic.Bool // a gate opens at the last moment after the first call of SyncPromise
+	locksClientsOut                  atomic.Bool
 	handoverTime                     time.Duration
 	activated                        chan replica.TrustLevel
 
@@ -76,6 +80,11 @@ func (*fakePlane) Eligibility() (election.Eligibility, []string) { return electi
 
 func (f *fakePlane) Activate(_ [][]byte, _ time.Duration, trust replica.TrustLevel) {
 	f.activated <- trust
+}
+
+func (f *fakePlane) DisconnectClients(context.Context, func()) (end func()) {
+	f.locksClientsOut.Store(true)
+	return func() { f.locksClientsOut.Store(false) }
 }
 
 func (f *fakePlane) HandOver(_ uint64, yield func([]byte) bool) {

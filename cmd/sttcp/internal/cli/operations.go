@@ -219,7 +219,8 @@ func (a *app) switchoverCmd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "switchover VIP [--to NODE]", Short: "Move a virtual IP and its connections to another gateway",
 		Long: `Hand a virtual IP over to another gateway, with its connections. On a standby,
-the command needs --to.
+the command needs --to. If the successor does not serve after about ten seconds,
+the outcome is unknown: a stalled successor takes over when it continues.
 
 With spread, VIP is one shard as shown by sttcp status, and you can run the
 command on any node. With --rebalance, each shard of the virtual IP moves to its

@@ -176,6 +176,38 @@ func TestWriteOfPrevLeaseDoesNotCount(t *testing.T) {
 	})
 }
 
+// After a takeover, the decisions must name the successor's table. A daemon that is not in sync, as after a slow reload, may then trust
+// the backups only if it has that table.
+func TestSuccessorNamesItsTable(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		p, k, finishWrite := newLeader(t)
+		defer p.finish(t)
+		finishWrite()
+		front := p.Shard("front")
+		ofOther, stored := bytes.ReplaceAll(front.Decisions(), []byte(`"plane":"`), []byte(`"plane":"other `)), []byte(nil)
+		front.SetElection(fakeElection{store: func(_ context.Context, decisions []byte) error { stored = decisions; return nil }})
+		p.stateWriter.writeLast()
+		keepsBackup := func(ballot uint64, decisions []byte, inSync bool) bool {
+			stored = nil
+			if err := errors.Join(front.SetLease(0), front.Lead(ballot, decisions, inSync)); err != nil {
+				t.Fatal(err)
+			}
+			p.stateWriter.writeLast()
+			backup := groupOf(p.groups, p.services[2]).machine.Decisions().Servers[1]
+			return backup.Missed == nil && backup.Stale == nil
+		}
+		if !keepsBackup(2, ofOther, true) || !bytes.Contains(stored, []byte(`"plane":"`+k.Table())) {
+			t.Fatalf("after a takeover in sync, the voters have %s", stored)
+		}
+		if !keepsBackup(3, stored, false) {
+			t.Error("the gateway distrusts its own table")
+		}
+		if keepsBackup(4, ofOther, false) {
+			t.Error("the gateway trusts the backup without the connections")
+		}
+	})
+}
+
 // pausedKernel calls a function in the middle of Lead, which asks for the table's name.
 type pausedKernel struct {
 	fullDataplane

@@ -83,8 +83,12 @@ func (g *group) lead(ballot uint64, persistentState servers.PersistentState, inS
 	decisions, start := g.groupState.restore(persistentState), g.start()
 	start.Ballot = ballot
 	if atVoters := persistentState.Restore(g.catalog, time.Now()); inSync && atVoters.Plane != "" {
-		start.Plane = decisions.Plane
-		decisions.Ballot = ballot // the voters that granted the lease have stored these decisions
+		// The voters have stored these decisions, so no client waits for the next write. But they must learn which table has the
+		// connections now, or a slow reload of this gateway would cost the backups.
+		if decisions.Plane != start.Plane {
+			defer g.groupState.file.writeSoon()
+		}
+		decisions.Plane, decisions.Ballot = start.Plane, ballot
 	}
 	if start.Active == servers.None || g.leadership.firstShard.isStandby.Load() {
 		start.Active = decisions.Primary

@@ -52,7 +52,7 @@ func (su *startupRecovery) resume(start StartupState) (lastActive int) {
 	case "":
 		su.fresh = su.step.now
 	default:
-		su.replicas.setBackupsMissed("the gateway exited without a clean stop, and connections were lost")
+		su.replicas.setBackupsMissed("a gateway has crashed or was replaced, and its connections were lost")
 	}
 	for svc, srv := range su.hardState.statefulPrograms() {
 		if !su.hardState.service(svc).IsNew {

@@ -141,15 +141,18 @@ func newFixture(t *testing.T, name string, isActive bool) *fixture {
 	p := &fixture{linkHandler: linkHandler{m}, plane: plane}
 	p.addressReplies.Store(true)
 	m.gossip = &membership.Gossip{}
-	m.askService = func(context.Context, netip.AddrPort) bool { return false }
-	m.ask = func(ctx context.Context, addr netip.AddrPort) bool {
+	m.askService = func(context.Context, netip.AddrPort, time.Duration) bool { return false }
+	m.ask = func(ctx context.Context, addr netip.AddrPort, timeout time.Duration) bool {
 		if addr.Addr() != frontAddress {
 			return true
 		}
 		if p.checks.Add(1); p.addressReplies.Load() {
 			return true
 		}
-		<-ctx.Done()
+		select {
+		case <-ctx.Done():
+		case <-time.After(timeout):
+		}
 		return false
 	}
 	t.Cleanup(p.stop)

@@ -3,9 +3,8 @@ package announce
 import (
 	"context"
 	"errors"
-	"net"
 	"net/netip"
-	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -21,29 +20,15 @@ const (
 	LivenessAnswerMSS = 539  // in the SYN-ACK
 )
 
-// IsServed sends a liveness probe to a service's port, and reports whether a data plane answers before ctx ends. A refusal or an
+// IsServed sends a liveness probe to a service's port, and reports whether a data plane answers in time. A refusal or an
 // unmarked SYN-ACK does not count, because a firewall or a SYN proxy would send that for a dead gateway too.
-func IsServed(ctx context.Context, service netip.AddrPort) bool {
-	dialer := halfopen.Dialer(net.Dialer{Control: markAsLivenessProbe})
-	c, err := dialer.DialTCP(ctx, "tcp", netip.AddrPort{}, service)
-	if err != nil {
-		return false
-	}
-	defer c.Close()
-	raw, err := c.SyscallConn()
-	if err != nil {
-		return false
-	}
-	var mss int // stays 0 after an error
-	_ = raw.Control(func(fd uintptr) { mss, _ = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG) })
-	return mss == LivenessAnswerMSS
+func IsServed(ctx context.Context, service netip.AddrPort, timeout time.Duration) bool {
+	mss, err := halfopen.Connect(ctx, service, timeout, markAsLivenessProbe)
+	return err == nil && mss == LivenessAnswerMSS
 }
 
-func markAsLivenessProbe(_, _ string, c syscall.RawConn) (err error) {
-	controlErr := c.Control(func(fd uintptr) {
-		err = errors.Join(
-			unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, LivenessMSS),
-			unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, LivenessWindow))
-	})
-	return errors.Join(controlErr, err)
+func markAsLivenessProbe(fd int) error {
+	return errors.Join(
+		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_MAXSEG, LivenessMSS),
+		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, LivenessWindow))
 }

@@ -4,6 +4,7 @@ import (
 	"net"
 	"syscall"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -26,10 +27,10 @@ func TestIsServed(t *testing.T) {
 				return err
 			}
 			at := l.Addr().(*net.TCPAddr).AddrPort()
-			if got := IsServed(t.Context(), at); got != want {
+			if got := IsServed(t.Context(), at, time.Minute); got != want {
 				t.Errorf("an answer with MSS %d counts: %t", mss, got)
 			}
-			if _ = l.Close(); IsServed(t.Context(), at) {
+			if _ = l.Close(); IsServed(t.Context(), at, time.Minute) {
 				t.Error("a refusal counts")
 			}
 		}

@@ -140,7 +140,7 @@ func (l *LocalNode) nextRound(underWay tableSnapshots) (r sendPlan) {
 	r.barrier = l.barrier
 	r.interval = l.changesInterval()
 	if len(r.statesTo) > 0 {
-		r.states = l.states(slices.DeleteFunc(slices.Clone(l.cfg.Cluster.Voters), l.isConnected))
+		r.states = l.states(slices.DeleteFunc(slices.Clone(l.cfg.Cluster.Voters), l.canGetVote))
 	}
 	return r
 }
@@ -148,7 +148,7 @@ func (l *LocalNode) nextRound(underWay tableSnapshots) (r sendPlan) {
 // shardAdvertisement is what a gateway sends to other nodes about a shard.
 type shardAdvertisement struct {
 	role.ShardReport
-	Unconnected []string // only with a lease: the voters that have no stream to the gateway
+	Unconnected []string // only with a lease: the voters that have no stream to the gateway, or are too far from it
 	Marks       []byte   // see LocalShard.Marks
 }
 

@@ -26,7 +26,7 @@ func RestartGrace(timing configs.Timing) time.Duration { return role.Lifetime(to
 // judgeSilence counts a check without a reply, in a series that began while gossip still had the active gateway. It reports
 // the series to the election when the outage is known to be longer than toleratedOutage.
 func (e *ShardElection) judgeSilence() {
-	timeout := e.node.addressTimeout()
+	timeout := e.addressTimeout()
 	if e.silentChecks++; e.silentChecks == 1 {
 		e.watch(func(w *insync.StandbySyncTracker) { e.silentSince = w.RenewalDueAt() })
 		if e.repliedAt.After(e.silentSince) {
@@ -45,7 +45,7 @@ func (e *ShardElection) judgeSilence() {
 	}
 	// The outage may have ended since the last check sent its ARP request. A whole further check would lengthen every pause.
 	e.localShard.RemoveNeighbours()
-	isTaken := e.hasAddressReply(timeout / 5)
+	isTaken := e.hasAddressReply(e.node.newRound(max(timeout/5, e.toAddress.Load().timeout())))
 	e.silentChecks = 0
 	if e.node.ctx.Err() != nil { // the attempts were cancelled
 		return

@@ -64,6 +64,9 @@ func (m *StateMachine) updateContact(now time.Time) {
 	}
 }
 
+// AreAllStandbys reports whether every gateway is known to be a standby, so that no host has the address.
+func (m *StateMachine) AreAllStandbys() bool { return m.receivesAllGateways() && m.Active() == "" }
+
 func (m *StateMachine) receivesAllGateways() bool {
 	for _, name := range m.c.Gateways {
 		if name != m.c.Self && !m.witnesses[name] && m.peers[name] == nil {

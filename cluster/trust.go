@@ -17,9 +17,8 @@ import (
 const LogDistrust = "open connections may lose their backups in this takeover"
 
 func (l *LocalNode) newWatch() *insync.StandbySyncTracker {
-	// The result of a check arrives one timeout after its SYN, and the next result one timeout later.
 	return insync.New(insync.Config{
-		Length: l.syncPromiseLength(), Renewal: l.renewalInterval(), MaxGap: l.syncPromiseLength() + 2*l.checkTimeout(),
+		Length: l.syncPromiseLength(), Renewal: l.renewalInterval(), MaxGap: l.maxGap(0),
 	})
 }
 

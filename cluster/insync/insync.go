@@ -53,6 +53,9 @@ type StandbySyncTracker struct {
 // New returns a StandbySyncTracker without a sync promise.
 func New(c Config) *StandbySyncTracker { return &StandbySyncTracker{c: c, whyNone: neverInSync} }
 
+// SetMaxGap changes Config.MaxGap, because checks take longer at a distance.
+func (t *StandbySyncTracker) SetMaxGap(gap time.Duration) { t.c.MaxGap = gap }
+
 // Reset forgets the sync promise, because this gateway serves the shard itself.
 func (t *StandbySyncTracker) Reset() { t.drop(neverInSync) }
 

@@ -32,7 +32,7 @@ func (e *ShardElection) replyToSuccessor(node string, term uint64) {
 		return true
 	}
 	if query(e, (*role.StateMachine).IsServing) {
-		e.localShard.HandOver(e.endOfPause(), send)
+		e.localShard.HandOver(e.beginHandoverPause(), send)
 	}
 	send(nil)
 }

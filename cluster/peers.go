@@ -30,11 +30,12 @@ type peer struct {
 
 // incomingStream is the state of the current incoming stream of updates from one node.
 type incomingStream struct {
-	states    map[string]shardAdvertisement // the node's latest states, by the name of the virtual IP
-	sentAll   bool                          // the node has sent all its connections
-	lacksRoom bool                          // this gateway's table is too small for the node's connections
-	askedAt   time.Time                     // the time of the unanswered request for a sync promise, or zero
-	batches   replica.Reader                // only the stream's handler uses it, without a lock
+	states      map[string]shardAdvertisement // the node's latest states, by the name of the virtual IP
+	sentAll     bool                          // the node has sent all its connections
+	lacksRoom   bool                          // this gateway's table is too small for the node's connections
+	askedAt     time.Time                     // the time of the unanswered request for a sync promise, or zero
+	nextRequest *time.Timer                   // see expectRequest; nil before the first request
+	batches     replica.Reader                // only the stream's handler uses it, without a lock
 }
 
 // nodeUp connects to a node that gossip has found. If the same daemon was silent only for a short time, its streams
@@ -177,6 +178,7 @@ func (h linkHandler) HandleUpdate(node string, update *link.Update) error {
 	case *link.Update_SyncPromiseRequest:
 		if h.replication != nil {
 			h.giveSyncPromise(node, kind.SyncPromiseRequest)
+			h.expectRequest(node)
 		}
 	case *link.Update_SyncPromise:
 		h.acceptSyncPromise(node, kind.SyncPromise)

@@ -44,6 +44,8 @@ func (e *ShardElection) judgeSilence() {
 		return
 	}
 	// The outage may have ended since the last check sent its ARP request. A whole further check would lengthen every pause.
+	e.isInLastCheck.Store(true)
+	defer e.isInLastCheck.Store(false)
 	e.localShard.RemoveNeighbours()
 	isTaken := e.hasAddressReply(e.node.newRound(max(timeout/5, e.toAddress.Load().timeout())))
 	e.silentChecks = 0

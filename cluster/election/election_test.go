@@ -97,6 +97,7 @@ func (s *simulation) run(g *gateway) {
 			delete(g.lastSeen, name)
 		}
 	}
+	s.askRivals(g)
 	if g.MustCheckAddress() && !g.cut {
 		replies := func(name string) bool { p := s.all[name]; return p.address && !p.closed && reach(p, g) }
 		g.SetAddressReply(s.now, slices.ContainsFunc(s.names, replies))

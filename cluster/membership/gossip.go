@@ -65,6 +65,8 @@ type Options struct {
 	// are sequential, and gossip waits for them.
 	Up   func(node Node)
 	Down func(name string)
+	// Terms is called for each question or answer about terms, see AskTerms. For a question, it returns the terms to answer with. It may be nil.
+	Terms func(Terms) map[string]uint64
 }
 
 // Gossip is this node's side of the membership protocol. Its methods may be called concurrently.
@@ -84,11 +86,13 @@ type Gossip struct {
 	running     sync.WaitGroup
 
 	mu         sync.Mutex
-	nodes      map[string]Node      // guarded by mu; all nodes that were ever alive, including this one
-	meta       *Meta                // guarded by mu; what this node publishes
-	claims     map[string][]uint64  // guarded by mu; Meta.claims of each node
-	lastSeenAt map[string]time.Time // guarded by mu; see LastSeenAt
-	conflict   nameConflict         // guarded by mu; the most recent conflict
+	nodes      map[string]Node           // guarded by mu; all nodes that were ever alive, including this one
+	meta       *Meta                     // guarded by mu; what this node publishes
+	claims     map[string][]uint64       // guarded by mu; Meta.claims of each node
+	lastSeenAt map[string]time.Time      // guarded by mu; see LastSeenAt
+	addresses  map[string]netip.AddrPort // guarded by mu; the gossip address of each node
+	retriedAt  map[netip.Addr]time.Time  // guarded by mu; see retryNextHop
+	conflict   nameConflict              // guarded by mu; the most recent conflict
 }
 
 // Start listens at cluster.gossip and joins the nodes of cluster.join in the background. It never waits for DNS. ctx only limits the wait
@@ -135,6 +139,7 @@ func newGossip(cfg *configs.Config, opt Options) *Gossip {
 	g := &Gossip{
 		cfg: cfg, opt: opt, configHash: cfg.Hash()[:hashLength], seeds: newSeedList(cfg, opt.Log), conflicts: make(chan nameConflict, 1),
 		nodes: map[string]Node{}, claims: map[string][]uint64{}, lastSeenAt: map[string]time.Time{},
+		addresses: map[string]netip.AddrPort{}, retriedAt: map[netip.Addr]time.Time{},
 	}
 	g.awaitsNames.Store(len(g.seeds.names) > 0)
 	g.meta = &Meta{
@@ -280,6 +285,7 @@ func (d delegate) NotifyUpdate(member *memberlist.Node) {
 	node, claims, err := decodeNode(member.Name, member.Meta, d.configHash)
 	d.mu.Lock()
 	d.claims[node.Name] = claims
+	d.addresses[node.Name], _ = netip.ParseAddrPort(member.Address()) // memberlist has only IP addresses
 	d.lastSeenAt[node.Name] = time.Now()
 	d.nodes[node.Name] = node
 	d.mu.Unlock()
@@ -321,7 +327,6 @@ func (d delegate) NodeMeta(limit int) []byte {
 
 // The other methods of memberlist.Delegate and memberlist.PingDelegate are not used.
 func (delegate) AckPayload() []byte              { return nil }
-func (delegate) NotifyMsg([]byte)                {}
 func (delegate) GetBroadcasts(int, int) [][]byte { return nil }
 func (delegate) LocalState(bool) []byte          { return nil }
 func (delegate) MergeRemoteState([]byte, bool)   {}

@@ -133,6 +133,78 @@ func (x *Meta) GetCertificatesHash() string {
 	return ""
 }
 
+// TermsMessage is a datagram with which a gateway asks whether it has been replaced, or the answer.
+type TermsMessage struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	// The sender's name.
+	Node string `protobuf:"bytes,1,opt,name=node,proto3" json:"node,omitempty"`
+	// When the question was sent, in nanoseconds by the clock of the gateway that asks.
+	AskedAt  int64 `protobuf:"varint,2,opt,name=asked_at,json=askedAt,proto3" json:"asked_at,omitempty"`
+	IsAnswer bool  `protobuf:"varint,3,opt,name=is_answer,json=isAnswer,proto3" json:"is_answer,omitempty"`
+	// The sender's terms, by the CRC-32 of the shard's name.
+	Terms         map[uint32]uint64 `protobuf:"bytes,4,rep,name=terms,proto3" json:"terms,omitempty" protobuf_key:"fixed32,1,opt,name=key" protobuf_val:"varint,2,opt,name=value"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *TermsMessage) Reset() {
+	*x = TermsMessage{}
+	mi := &file_meta_proto_msgTypes[1]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *TermsMessage) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*TermsMessage) ProtoMessage() {}
+
+func (x *TermsMessage) ProtoReflect() protoreflect.Message {
+	mi := &file_meta_proto_msgTypes[1]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use TermsMessage.ProtoReflect.Descriptor instead.
+func (*TermsMessage) Descriptor() ([]byte, []int) {
+	return file_meta_proto_rawDescGZIP(), []int{1}
+}
+
+func (x *TermsMessage) GetNode() string {
+	if x != nil {
+		return x.Node
+	}
+	return ""
+}
+
+func (x *TermsMessage) GetAskedAt() int64 {
+	if x != nil {
+		return x.AskedAt
+	}
+	return 0
+}
+
+func (x *TermsMessage) GetIsAnswer() bool {
+	if x != nil {
+		return x.IsAnswer
+	}
+	return false
+}
+
+func (x *TermsMessage) GetTerms() map[uint32]uint64 {
+	if x != nil {
+		return x.Terms
+	}
+	return nil
+}
+
 var File_meta_proto protoreflect.FileDescriptor
 
 const file_meta_proto_rawDesc = "" +
@@ -148,7 +220,16 @@ const file_meta_proto_rawDesc = "" +
 	"configHash\x12'\n" +
 	"\x0fmax_connections\x18\x06 \x01(\rR\x0emaxConnections\x12\x16\n" +
 	"\x06claims\x18\a \x03(\x04R\x06claims\x12+\n" +
-	"\x11certificates_hash\x18\b \x01(\tR\x10certificatesHashB\x1aZ\x18sttcp/cluster/membershipb\x06proto3"
+	"\x11certificates_hash\x18\b \x01(\tR\x10certificatesHash\"\xd5\x01\n" +
+	"\fTermsMessage\x12\x12\n" +
+	"\x04node\x18\x01 \x01(\tR\x04node\x12\x19\n" +
+	"\basked_at\x18\x02 \x01(\x03R\aaskedAt\x12\x1b\n" +
+	"\tis_answer\x18\x03 \x01(\bR\bisAnswer\x12?\n" +
+	"\x05terms\x18\x04 \x03(\v2).sttcp.membership.TermsMessage.TermsEntryR\x05terms\x1a8\n" +
+	"\n" +
+	"TermsEntry\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\aR\x03key\x12\x14\n" +
+	"\x05value\x18\x02 \x01(\x04R\x05value:\x028\x01B\x1aZ\x18sttcp/cluster/membershipb\x06proto3"
 
 var (
 	file_meta_proto_rawDescOnce sync.Once
@@ -162,16 +243,19 @@ func file_meta_proto_rawDescGZIP() []byte {
 	return file_meta_proto_rawDescData
 }
 
-var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 1)
+var file_meta_proto_msgTypes = make([]protoimpl.MessageInfo, 3)
 var file_meta_proto_goTypes = []any{
-	(*Meta)(nil), // 0: sttcp.membership.Meta
+	(*Meta)(nil),         // 0: sttcp.membership.Meta
+	(*TermsMessage)(nil), // 1: sttcp.membership.TermsMessage
+	nil,                  // 2: sttcp.membership.TermsMessage.TermsEntry
 }
 var file_meta_proto_depIdxs = []int32{
-	0, // [0:0] is the sub-list for method output_type
-	0, // [0:0] is the sub-list for method input_type
-	0, // [0:0] is the sub-list for extension type_name
-	0, // [0:0] is the sub-list for extension extendee
-	0, // [0:0] is the sub-list for field type_name
+	2, // 0: sttcp.membership.TermsMessage.terms:type_name -> sttcp.membership.TermsMessage.TermsEntry
+	1, // [1:1] is the sub-list for method output_type
+	1, // [1:1] is the sub-list for method input_type
+	1, // [1:1] is the sub-list for extension type_name
+	1, // [1:1] is the sub-list for extension extendee
+	0, // [0:1] is the sub-list for field type_name
 }
 
 func init() { file_meta_proto_init() }
@@ -185,7 +269,7 @@ func file_meta_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_meta_proto_rawDesc), len(file_meta_proto_rawDesc)),
 			NumEnums:      0,
-			NumMessages:   1,
+			NumMessages:   3,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -38,10 +38,13 @@
 //
 // # An isolated gateway
 //
+// A gateway that is cut off pauses its data plane until it knows that nobody has taken over (cluster/election/hold.go). The pause is a
+// deadline in the kernel, so it is already in effect when the network returns.
+//
 // If a gateway without a daemon is cut off, a standby takes over, and two hosts would have the address when the network returns.
 // An address that always expired without the daemon would move at each crash of the daemon. So it gets a lifetime only when the
 // daemon notices that it is cut off (cluster/role/lifetime.go). If the daemon has died first, takeover/guard resolves the
 // conflict.
 //
-// docs/CLUSTER.md has the limits of both mechanisms.
+// docs/CLUSTER.md has the limits of these mechanisms.
 package role

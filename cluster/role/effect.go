@@ -23,6 +23,8 @@ type (
 	Announce struct{ WasPlanned bool }
 	// SetLifetime makes the kernel remove the address after Lifetime, or never if that is Unlimited.
 	SetLifetime struct{ Lifetime time.Duration }
+	// Hold makes the data plane drop the shard's packets for one lease period from now, or ends that pause.
+	Hold struct{ On bool }
 	// SaveTerm keeps the term for the next daemon.
 	SaveTerm struct{ Term uint64 }
 	// ApplyDecisions gives a standby the active gateway's decisions about servers.
@@ -57,6 +59,7 @@ func (Activate) isEffect()           {}
 func (StandBy) isEffect()            {}
 func (Announce) isEffect()           {}
 func (SetLifetime) isEffect()        {}
+func (Hold) isEffect()               {}
 func (SaveTerm) isEffect()           {}
 func (ApplyDecisions) isEffect()     {}
 func (RequestHandover) isEffect()    {}

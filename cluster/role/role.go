@@ -32,6 +32,7 @@ type StateMachine struct {
 	isServing      bool      // the host has the address
 	expiresAt      time.Time // when the kernel removes the address; zero: never
 	relinquishedAt time.Time // when this gateway last stopped serving
+	heldAt         time.Time // time of the last Hold; zero if the data plane is not held
 	savedTerm      uint64
 
 	peers           map[string]peerAddressState // by the peer's name; kept when the peer's stream closes
@@ -69,6 +70,7 @@ var rules = []func(*StateMachine, time.Time) Effect{
 	(*StateMachine).standBy,
 	(*StateMachine).relinquishLease, // after standBy, or the next holder could serve while this data plane still does
 	(*StateMachine).saveTerm,        // between standBy and activate, or a restart could find the address with another gateway's term
+	(*StateMachine).applyHold,
 	(*StateMachine).applyDecisions,
 	(*StateMachine).requestHandover,
 	(*StateMachine).lead,

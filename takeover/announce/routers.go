@@ -77,6 +77,14 @@ func RemoveNeighbours(addrs []vip.Addr) error {
 	return errors.Join(errs...)
 }
 
+// RetryNextHop makes the next packet to an address cause an ARP request or a neighbour solicitation, if the last request has had no
+// reply. The kernel would wait for up to a second. It needs CAP_NET_ADMIN.
+func RetryNextHop(to netip.Addr) {
+	if entry := NextHop(to, ""); entry.State&netlink.NUD_INCOMPLETE != 0 {
+		_ = netlink.NeighDel(&entry) // after an error, the kernel retries by itself
+	}
+}
+
 // NextHop returns the kernel's neighbour entry for the next hop to an address. If link is not "", it considers only routes via this
 // interface. Without an entry, only IP is set; without a route, no field is set.
 func NextHop(to netip.Addr, link string) netlink.Neigh {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -133,4 +134,46 @@ func restartBesideSuccessor(t *testing.T, successorRestarts bool) {
 		waitAddress(d, first, absent)
 		d.Must(c.Ask("say three", "three"))
 	}
+}
+
+// TestReturningGatewayHolds draws the packets of the client and the servers back to a replaced gateway, while its daemon cannot react.
+// If its data plane forwarded them, the successor would drop the backup.
+func TestReturningGatewayHolds(t *testing.T) {
+	t.Parallel()
+	d := world.NewDuo(t, false)
+	d.FindActive()
+	first, _ := d.Roles()
+	c := d.Dial(lab.VIP4, world.EchoPort)
+	d.Must(c.Ask("say one", "one"))
+	d.WaitReplicated(c)
+	repair := d.Cause(rig.CutOff, first.Host)
+	d.FollowTakeover()
+	d.Until("a hold", func() error {
+		if !strings.Contains(first.Log(), "forwarding paused") {
+			return errors.New("it is not logged")
+		}
+		return nil
+	})
+
+	mac, err := first.Host.Run(d.Ctx, "ip", "-brief", "link", "show", "eth0")
+	d.Must(err)
+	setNeighbours := func(state string) (err error) {
+		for _, host := range []string{"router", "s1", "s2"} {
+			err = errors.Join(err, d.Lab.Host(host).IP("neigh replace %v dev eth0 lladdr %s nud %s", lab.VIP4, strings.Fields(mac)[2], state))
+		}
+		return err
+	}
+	d.Must(setNeighbours("permanent"), first.Signal(unix.SIGSTOP))
+	repair()
+	answered := make(chan error, 1)
+	go func() { answered <- c.Ask("say two", "two") }()
+	select {
+	case err := <-answered:
+		t.Fatalf("the replaced gateway has served the client, with the result %v", err)
+	case <-time.After(150 * time.Millisecond):
+	}
+	d.Must(setNeighbours("stale"), first.Signal(unix.SIGCONT))
+	d.Must(<-answered)
+	waitAddress(d, first, absent)
+	d.Must(c.Ask("say three", "three"), d.HasLegs(c, "s1", "s2"))
 }

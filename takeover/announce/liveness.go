@@ -3,12 +3,15 @@ package announce
 import (
 	"context"
 	"errors"
+	"net"
 	"net/netip"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
 	"sttcp/takeover/halfopen"
+	"sttcp/takeover/handshake"
 )
 
 // A liveness probe is a SYN to a service's port that the serving gateway's data plane answers itself. These numbers mark the probe and
@@ -23,12 +26,25 @@ const (
 // IsServed sends a liveness probe to a service's port, and reports whether a data plane answers in time. A refusal or an
 // unmarked SYN-ACK does not count, because a firewall or a SYN proxy would send that for a dead gateway too.
 func IsServed(ctx context.Context, service netip.AddrPort, timeout time.Duration) bool {
-	mss, err := halfopen.Connect(ctx, service, timeout, markAsLivenessProbe)
-	return err == nil && mss == LivenessAnswerMSS
+	c, err := handshake.Dial(ctx, halfopen.Dialer(net.Dialer{Timeout: timeout, Control: markAsLivenessProbe}), service)
+	if err != nil {
+		return false
+	}
+	defer c.Close()
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return false
+	}
+	var mss int // stays 0 after an error
+	_ = raw.Control(func(fd uintptr) { mss, _ = unix.GetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG) })
+	return mss == LivenessAnswerMSS
 }
 
-func markAsLivenessProbe(fd int) error {
-	return errors.Join(
-		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_MAXSEG, LivenessMSS),
-		unix.SetsockoptInt(fd, unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, LivenessWindow))
+func markAsLivenessProbe(_, _ string, c syscall.RawConn) (err error) {
+	controlErr := c.Control(func(fd uintptr) {
+		err = errors.Join(
+			unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_MAXSEG, LivenessMSS),
+			unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_WINDOW_CLAMP, LivenessWindow))
+	})
+	return errors.Join(controlErr, err)
 }

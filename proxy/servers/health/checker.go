@@ -106,7 +106,7 @@ type target struct {
 
 // check runs one check of the server and records its TCP options.
 func (t *target) check(ctx context.Context, cfg Config) (captured string, err error) {
-	var shown handshake
+	var shown shownOptions
 	cfg.onConnect = shown.read
 	cfg.repeatsSYN = t.failures.Load() < int64(cfg.Fall) // a dead machine with many services would otherwise cost twice as much
 	addr := *t.addr.Load()

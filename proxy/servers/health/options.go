@@ -34,13 +34,13 @@ const (
 	maxSecondHandshakes    = 3
 )
 
-// handshake holds what a check's TCP handshake revealed about the server. The zero value means that nothing was learned.
-type handshake struct {
+// shownOptions holds what a check's TCP handshake revealed about the server. The zero value means that nothing was learned.
+type shownOptions struct {
 	options     conn.TCPOptions
 	hasSmallMSS bool // the server announced a smaller MSS than this host did
 }
 
-func (h *handshake) read(socket *net.TCPConn) {
+func (h *shownOptions) read(socket *net.TCPConn) {
 	info := infoOf(socket)
 	if info.Snd_mss == 0 {
 		return // the next check tries again
@@ -71,12 +71,12 @@ type mssCheck struct {
 }
 
 // linkMSS returns the MSS of the server's link, given the handshake of a regular check.
-func (m *mssCheck) linkMSS(ctx context.Context, addr netip.AddrPort, first handshake) uint16 {
+func (m *mssCheck) linkMSS(ctx context.Context, addr netip.AddrPort, first shownOptions) uint16 {
 	if m.addr != addr || m.announced != first.options.MSS {
 		*m = mssCheck{addr: addr, announced: first.options.MSS}
 	}
 	if first.hasSmallMSS && m.verified == 0 && m.attempts < maxSecondHandshakes {
-		var second handshake
+		var second shownOptions
 		_, _ = check(ctx, Config{Timeout: secondHandshakeTimeout, onConnect: second.read}, addr)
 		m.verified = second.options.MSS
 		m.attempts++

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sttcp/configs"
+	"sttcp/takeover/handshake"
 )
 
 // SourcePorts are the ports from which the gateway's own sockets connect to servers. The kernel must not choose them:
@@ -58,7 +59,7 @@ func bind(fd int, from netip.Addr) error {
 	}
 	for range bindAttempts {
 		port := int(SourcePorts.First) + rand.IntN(int(SourcePorts.Last-SourcePorts.First)+1)
-		if err = unix.Bind(fd, sockaddr(netip.AddrPortFrom(from, uint16(port)))); !errors.Is(err, unix.EADDRINUSE) {
+		if err = unix.Bind(fd, handshake.Sockaddr(netip.AddrPortFrom(from, uint16(port)))); !errors.Is(err, unix.EADDRINUSE) {
 			break
 		}
 	}

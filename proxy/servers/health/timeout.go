@@ -11,18 +11,13 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sttcp/takeover/handshake"
 	"sttcp/takeover/rawio"
 )
 
 // This file keeps a daemon that is starved of CPU time from blaming a server. A check's timeout works like a chess clock. It runs from
 // each packet that the daemon sends until the server's reply, which the kernel receives and timestamps even while the daemon is stopped.
 // An expired deadline only ends a wait: the socket is then examined once more, and its content decides.
-
-// limitWait makes the reads and writes of a socket fail at a deadline, or when ctx ends, until stop is called.
-func limitWait(ctx context.Context, socket interface{ SetDeadline(time.Time) error }, deadline time.Time) (stop func() bool) {
-	_ = socket.SetDeadline(deadline) // if the socket is closed, the read or write reports it
-	return context.AfterFunc(ctx, func() { _ = socket.SetDeadline(time.Unix(1, 0)) })
-}
 
 // timedConn is the connection of a check. Its timeout counts only the time for which the server keeps the check waiting. It is not
 // safe for concurrent use.
@@ -59,7 +54,7 @@ func (c *timedConn) Write(p []byte) (n int, err error) {
 	if n == len(p) || err != nil && !errors.Is(err, unix.EAGAIN) {
 		return n, err
 	}
-	defer limitWait(c.ctx, c.Conn, c.began.Add(c.timeout))()
+	defer handshake.LimitWait(c.ctx, c.Conn, c.began.Add(c.timeout))()
 	rest, err := c.Conn.Write(p[n:])
 	return n + rest, err
 }
@@ -75,7 +70,7 @@ func (c *timedConn) Read(p []byte) (int, error) {
 	if c.isOver {
 		return 0, c.failure("read", os.ErrDeadlineExceeded)
 	}
-	defer limitWait(c.ctx, c.Conn, c.began.Add(c.timeout))()
+	defer handshake.LimitWait(c.ctx, c.Conn, c.began.Add(c.timeout))()
 	if n, err := c.Conn.Read(p); !errors.Is(err, os.ErrDeadlineExceeded) {
 		return n, err
 	}

@@ -22,6 +22,7 @@ import (
 	"sttcp/e2e/harness/rig/cert"
 	"sttcp/proxy/protocol"
 	"sttcp/proxy/servers"
+	"sttcp/takeover/handshake"
 )
 
 // The servers of these tests reply within limit, even on a busy machine. The daemon stalls for longer.
@@ -49,17 +50,17 @@ func (c lateConn) Write(p []byte) (int, error) {
 func checkInSteps(t *testing.T, cfg Config, handle func(net.Conn), step func()) error {
 	addr, stop := serve(t, "127.0.0.1:0", handle)
 	defer stop()
-	a, err := sendSYN(net.Dialer{Control: func(string, string, syscall.RawConn) error { step(); return nil }}, addr)
+	a, err := handshake.Begin(net.Dialer{Control: func(string, string, syscall.RawConn) error { step(); return nil }}, addr)
 	if err != nil {
 		return err
 	}
 	step()
-	conn, err := a.finish(t.Context(), limit)
+	conn, err := a.Finish(t.Context(), limit)
 	if err != nil {
 		return err
 	}
 	defer conn.Close()
-	_, err = converse(lateConn{newTimedConn(t.Context(), conn, a.sentAt, limit), step}, cfg)
+	_, err = converse(lateConn{newTimedConn(t.Context(), conn, a.SentAt, limit), step}, cfg)
 	return err
 }
 
@@ -165,10 +166,10 @@ func TestLateHandshake(t *testing.T) {
 	closed, stop := serve(t, "127.0.0.1:0", nil)
 	stop()
 	for addr, want := range map[netip.AddrPort]error{resetting: nil, closed: syscall.ECONNREFUSED, silent: os.ErrDeadlineExceeded} {
-		a, err := sendSYN(net.Dialer{}, addr)
+		a, err := handshake.Begin(net.Dialer{}, addr)
 		labtest.Must(t, err)
 		time.Sleep(100 * ms)
-		conn, err := a.finish(t.Context(), ms)
+		conn, err := a.Finish(t.Context(), ms)
 		if !errors.Is(err, want) || isOfConnect(err) != (want != nil) {
 			t.Errorf("got %v, want %v", err, want)
 		}

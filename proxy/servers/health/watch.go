@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -19,6 +18,7 @@ import (
 	"sttcp/proxy/support/wait"
 	"sttcp/proxy/types/catalog"
 	"sttcp/takeover/clock"
+	"sttcp/takeover/handshake"
 	"sttcp/takeover/listen"
 )
 
@@ -448,14 +448,5 @@ func infoOf(conn *net.TCPConn) unix.TCPInfo {
 	if err != nil {
 		return unix.TCPInfo{}
 	}
-	return tcpInfo(socket)
-}
-
-func tcpInfo(socket syscall.RawConn) (info unix.TCPInfo) {
-	_ = socket.Control(func(fd uintptr) { // it fails only if the connection is closed
-		if now, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-			info = *now
-		}
-	})
-	return info
+	return handshake.TCPInfo(socket)
 }

@@ -21,6 +21,7 @@ const (
 	tapHeld        = C.TAP_HELD
 	downloadLength = C.DOWNLOAD
 	shortHead      = C.SHORT_HEAD
+	keepAlives     = C.KEEP_ALIVES
 	goodbyeAfter   = C.CLOSING_MESSAGE_AFTER
 	longDownload   = C.LONG_DOWNLOAD
 	joinDistance   = C.JOIN_DISTANCE

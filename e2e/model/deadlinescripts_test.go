@@ -93,6 +93,18 @@ func TestKeepAliveTriesServersPosition(t *testing.T) {
 	t.Error("no keep-alive is near the server's position")
 }
 
+// Anybody can send a RST with a wrong number, so only the client's own RST shows that it has learnt of the gateway's reset.
+func TestOnlyExactResetEndsKeepAlives(t *testing.T) {
+	for offset, wantsKeepAlive := range map[uint32]bool{0: false, 1 << 20: true} {
+		d := newPacketTest(t, false)
+		d.command(commandKill, 0)
+		d.receive(clientEnd, segment{seq: packetTestFirst + d.asked + offset, flags: flagRST})
+		if d.command(commandRecheck, 0); d.clientGets(flagACK) != wantsKeepAlive {
+			t.Errorf("after a RST that is off by %d, the client gets %+v", offset, d.sent(clientEnd))
+		}
+	}
+}
+
 // differingTurnSchedule lets the first response differ, and the primary die before the second request.
 func differingTurnSchedule(how difference) schedule {
 	s := plainSchedule(7)

@@ -57,12 +57,13 @@ var mistakes = []mutation{
 	{"any backup can replace", "is_protected", "return true;", 325},
 	{"failover barrier is ignored", "is_protected", "return !owes_proof(c);", 57528},
 	{"all bytes are equal", "take_payload", "s->rx_plan.is_equal = 1;", 0},
-	{"all digests agree", "compare_digests", "c->proof.balance = 0;", 0},
+	{"all digests agree", "compare_digests", "c->proof.balance = 0;", 6868},
 	{"acks pass the proof", "proof_limit", "return leg_at(c, l)->snd_nxt;", 40914},
 	{"no verdict counts", "is_current", "return false;", 99},
 	{"no shadow leg can shift", "can_shift", "return false;", 99},
 	{"a splice never ends", "advance_splice", "return true;", 2255},
-	{"P4: any primary is dropped", "is_irreplaceable", "return false;", 5487},
+	{"wait: a failover awaits a turn after a lost response", "has_lost_response", "return false;", 1002428},
+	{"P4: any primary is dropped", "is_irreplaceable", "return false;", 8255},
 
 	// Probes after a takeover.
 	{"servers get probes that a firewall drops", "probe_seq", "return leg->rcv_nxt - FAR;", 56},
@@ -128,13 +129,13 @@ var distantMistakes = []mutation{
 	{"a deferred accept gets another echo", "leg_echo", "if (may_be_accepting(c, leg_at(c, l))) return leg_at(c, l)->tsval - OUTAGE;", 0},
 }
 
-// crashMistakes are found by schedules that are steered at a gateway's crash.
+// crashMistakes are found by schedules that are steered at a gateway's crash. Each gives a client wrong bytes.
 var crashMistakes = []mutation{
 	{"P3: the standby need not confirm", "is_confirmed", "return true;", 0},
 	{"P3: masked text needs no confirmation", "request_confirmation", "if (status == GATE_UNCONFIRMED_BARRIER) return;", 0},
 	{"P3: the gate closes before the backup has caught up", "may_close", "return has_gate(c, s) && s->from == !c->primary;", 0},
 	{"P3: a missed verdict does not matter", "doubt_alignment", "c->proof.is_doubted = 0; return;", 0},
-	{"wait: a failover awaits a turn after a lost response", "has_lost_response", "return false;", 1028241},
+	{"P3: a verdict passes after its daemon has ended", "is_confirmed", "if (!s->policy.needs_confirmation) return true;", 2019548},
 }
 
 // pauseMistakes are found by schedules whose client pauses.

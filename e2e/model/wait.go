@@ -18,7 +18,7 @@ type wait struct {
 	excusedUntil int64
 	hasLostReset bool // the network has lost a RST, which nobody retransmits
 
-	filteredKeepAlives int // that a firewall has kept from the client after the gateway had reset the connection
+	filteredKeepAlives int // that a firewall has kept from the client in a recovery, or after a reset
 }
 
 // gateWait is the time for which the daemon has seen the gate hold one byte. The client's own data do not end that wait.
@@ -108,11 +108,13 @@ func (w *world) awaitsRequestAfterMissedFailover() bool {
 }
 
 // hasMissedBlindReset reports whether the gateway and the last server have failed, and a firewall has dropped each keep-alive with
-// which the successor has asked for the number of its RST. See follow_up_reset().
+// which the successor has asked for the client's numbers. See follow_up_reset().
 func (w *world) hasMissedBlindReset() bool {
 	c := &w.serving().conn
-	isBlind := phaseOf(c) == conn.PhaseClosed && conn.TakeoverState(c.takeover) == conn.TakeoverEstimated
-	return isBlind && w.hasOneFailed() && c.waits == 0 && w.wait.filteredKeepAlives >= int(c.client.keep_alives)-1
+	hasGivenUp := phaseOf(c) == conn.PhaseClosed && w.wait.filteredKeepAlives >= keepAlives
+	isUnanswered := phaseOf(c) == conn.PhaseRecovering && c.client.checked_at == 0 && w.wait.filteredKeepAlives > 0
+	isBlind := conn.TakeoverState(c.takeover) == conn.TakeoverEstimated
+	return isBlind && w.hasOneFailed() && (hasGivenUp || isUnanswered)
 }
 
 // awaitsPrimaryAfterTwoLosses reports whether both servers of a stateful service have lost data, and the primary has not returned.
@@ -125,7 +127,7 @@ func (w *world) awaitsPrimaryAfterTwoLosses() bool {
 
 // recordFiltered records that a firewall has dropped a packet.
 func (w *world) recordFiltered(p *packet) {
-	if w.plane != nil && p.to == clientEnd && phaseOf(&w.serving().conn) == conn.PhaseClosed {
+	if w.plane != nil && p.to == clientEnd && !phaseOf(&w.serving().conn).IsOpen() {
 		w.wait.filteredKeepAlives++
 	}
 }

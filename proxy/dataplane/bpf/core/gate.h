@@ -182,10 +182,18 @@ INLINE void request_confirmation(struct conn *c, enum gate_status status)
 	c->gate.confirm_seq++;
 }
 
-/* is_confirmed reports whether no other gateway can rely on an outdated record any more. */
+/* is_confirmed reports whether no other gateway can rely on an outdated record any more.
+ *
+ * A stateful connection that has begun to wait after a verdict needs the daemon's command, even if the sync promise has expired
+ * since. A standby that has seen the daemon end trusts its verdicts (cluster/insync), but the daemon may have ended before it could
+ * replicate this one. The backup would then continue the masked text at the wrong byte (P3). */
 INLINE bool is_confirmed(const struct conn *c, const struct step *s)
 {
-	return !s->policy.needs_confirmation || (command_of(s) == COMMAND_CONFIRM && s->command.attempt == c->gate.confirm_seq);
+	bool needs_command = s->policy.stateful && c->gate.status == GATE_UNCONFIRMED_BARRIER && !s->found.realigned;
+
+	if (command_of(s) == COMMAND_CONFIRM && s->command.attempt == c->gate.confirm_seq)
+		return true;
+	return !s->policy.needs_confirmation && !needs_command;
 }
 
 /* is_backup_timely reports whether the backup has just been found to match everything that the primary has sent, and sent these
@@ -304,9 +312,9 @@ FUNCTION update_gate(struct conn *c, struct step *s)
 	} else if (!has_gate_opened(c) && s->found.realigned) {
 		request_confirmation(c, GATE_UNCONFIRMED_BARRIER);
 	}
-	s->found.realigned = 0;
 	if (is_unconfirmed(c) && is_confirmed(c, s))
 		gate->status = has_gate_opened(c) ? GATE_OPEN : GATE_CLOSED;
+	s->found.realigned = 0;
 	s->found.unblocks |= gate->status != prev;
 	if (gate->status == GATE_OPEN && may_close(c, s))
 		gate->status = GATE_CLOSED;

@@ -5,20 +5,14 @@ import (
 	"time"
 )
 
-const (
-	// returnTime is how long, beyond one lease period, a gateway that is not in sync waits for the previous active gateway. That gateway
-	// may only be slow, and a takeover without its connections makes the backups of stateful services stale.
-	returnTime = 5 * time.Second
-	// yieldLeases is for how many lease periods, beyond returnTime, a gateway that was too slow does not ask for the lease. Otherwise it
-	// would keep renewing the voters' promises, and they would refuse a standby that could serve.
-	yieldLeases = 3
-)
+// returnTime is how long, beyond one lease period, a gateway that is not in sync waits for the previous active gateway. That gateway
+// may only be slow, and a takeover without its connections makes the backups of stateful services stale.
+const returnTime = 5 * time.Second
 
 // candidacy is what a standby needs to know to leave an abandoned address to another gateway.
 type candidacy struct {
 	lastHolder  string    // the last active gateway that this daemon knows of, whose table has the connections
 	abandonedAt time.Time // since when no host has replied at the address, or zero
-	yieldsUntil time.Time // see yieldLeases
 }
 
 // SetAddressReply is election.StateMachine.SetAddressReply, except that the address counts as taken while this gateway leaves the lease to
@@ -29,7 +23,7 @@ func (m *StateMachine) SetAddressReply(now time.Time, yes bool) {
 	} else if m.candidacy.abandonedAt.IsZero() {
 		m.candidacy.abandonedAt = now
 	}
-	m.StateMachine.SetAddressReply(now, yes || now.Before(m.candidacy.yieldsUntil) || m.awaitsLastHolder(now))
+	m.StateMachine.SetAddressReply(now, yes || m.awaitsLastHolder(now))
 }
 
 // awaitsLastHolder reports whether a takeover by this gateway would make the backups stale, and the previous gateway may still return.

@@ -15,16 +15,18 @@
 // which decisions it has stored so far. So a slow disk delays new decisions, but the lease does not expire.
 //
 // An expired lease only pauses the stateful services. The gateway keeps the address, and asks for the lease again with a new
-// ballot. It becomes standby only in three cases:
+// ballot. It becomes standby only in two cases:
 //
 //   - The voters show that another gateway has been elected since. If it stayed active, the gateway would continue with old
 //     decisions and sequence numbers.
 //   - For five leases, no majority has promised its ballot. Without this limit the pause would never end, because no standby takes
 //     over while the address replies. A voter promises at once, even while its disk is writing. The time in which the daemon has
 //     stalled does not count, because replies may wait unread.
-//   - A majority has promised its ballot, but five leases and ten seconds have not been enough to get the lease. Either the daemon is
-//     starved, or a disk hangs and the gateway cannot reach enough other voters. The gateway then lets the standbys ask first. The time
-//     in which a majority is still writing does not count, because no other gateway could get the lease either.
+//
+// If a majority has promised its ballot, but five leases and ten seconds have not been enough to get the lease, the gateway hands over to
+// a standby that is in sync. Either the daemon is starved, or its disk hangs and it cannot reach enough other voters. The time in which
+// a majority is still writing does not count, because no other gateway could get the lease either. Without such a standby, the gateway
+// keeps the address, even if its disk hangs while it is cut off from the standby.
 //
 // A successor that is missing connections makes the backups stale. So a standby that is not in sync first gives the previous gateway some
 // seconds to return (cluster/role/candidacy.go).

@@ -74,5 +74,4 @@ type StandbyReason string
 const (
 	superseded StandbyReason = "another gateway has acquired the lease"
 	noMajority StandbyReason = "the lease was not granted by a majority of the voters"
-	tooSlow    StandbyReason = "the lease was promised, but a disk or this gateway is too slow to obtain it"
 )

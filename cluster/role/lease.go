@@ -13,8 +13,8 @@ const (
 	// pauseLeases is for how many lease periods an active gateway may lack a majority before it stands by. Stateful services pause during
 	// that time. Without this limit they could pause forever, because no standby takes over while the address replies.
 	pauseLeases = 5
-	// promiseTime is how much longer the gateway waits if a majority has promised its ballot. Without this limit, a gateway whose disk
-	// hangs, and which reaches only the witness, would keep the address from a standby that could serve.
+	// promiseTime is how much longer the gateway waits if a majority has promised its ballot. It then hands over to a standby that is in
+	// sync, because it may be starved, or its disk may hang. Any other standby would make the backups stale.
 	promiseTime = 10 * time.Second
 	// restartLeases is the length of the extended lease that covers a planned restart of the daemon, in lease periods. BGP's graceful
 	// restart (RFC 4724) is based on the same idea.
@@ -160,13 +160,21 @@ func (m *StateMachine) followLease(now time.Time) {
 		m.continueWrite()
 	} else {
 		m.countWait(now)
+		m.makeWay(now)
 	}
 	m.leasePeriod.whyEnded = m.whyStepDown()
 	if m.leasePeriod.whyEnded != "" {
 		m.StepDown(now, m.leasePeriod.whyEnded == superseded)
 	}
-	if m.leasePeriod.whyEnded == tooSlow {
-		m.candidacy.yieldsUntil = now.Add(returnTime + yieldLeases*m.c.Timeout)
+}
+
+// makeWay hands over if this gateway has been too slow to obtain a lease that a majority has promised; see promiseTime.
+func (m *StateMachine) makeWay(now time.Time) {
+	if m.leasePeriod.waited < pauseLeases*m.c.Timeout+promiseTime {
+		return
+	}
+	if successors := m.Successors(); len(successors) > 0 {
+		m.RequestSwitchover(now, successors[0])
 	}
 }
 
@@ -193,9 +201,6 @@ func (m *StateMachine) whyStepDown() StandbyReason {
 	}
 	if m.leasePeriod.unheard >= pauseLeases*m.c.Timeout {
 		return noMajority
-	}
-	if m.leasePeriod.waited >= pauseLeases*m.c.Timeout+promiseTime {
-		return tooSlow
 	}
 	return ""
 }

@@ -27,6 +27,8 @@ func TestRandom(t *testing.T) {
 			w.stallBeforeSync()
 		case seed%60 == 2:
 			w.hangActiveDisk()
+		case seed%60 == 5:
+			w.starveBeforeSync()
 		default:
 			w.fail()
 		}
@@ -214,13 +216,7 @@ func (w *world) stallBeforeSync() {
 		return
 	}
 	active, blindLeads := w.onlyHostWith(0), w.blindLeads
-	w.snapshot = forever
-	for _, h := range w.hosts {
-		if h != active && !h.isWitness {
-			w.kill(h, 0)
-		}
-	}
-	w.pass(2 * leaseTime)
+	w.restartStandbys()
 	switch w.IntN(3) {
 	case 0:
 		w.pause(active, w.upTo(returnTime+2*leaseTime))
@@ -238,23 +234,49 @@ func (w *world) stallBeforeSync() {
 }
 
 // hangActiveDisk hangs the active gateway's disk for good, and lets it reach only so many voters that it has a bare majority of
-// promises. A standby with a good disk must take over.
+// promises. A standby with a good disk must take over, and must be in sync.
 func (w *world) hangActiveDisk() {
 	if w.broken != nil {
 		return
 	}
-	active := w.onlyHostWith(0)
+	active, blindLeads := w.onlyHostWith(0), w.blindLeads
 	w.setDisks(0)
 	active.fsync = forever
-	w.snapshot = forever * time.Duration(w.IntN(2))
 	others := slices.DeleteFunc(slices.Clone(w.hosts), func(h *host) bool { return h == active })
-	for _, other := range others[:len(others)/2] {
+	for _, other := range others[len(others)/2:] {
 		w.splitUntil[active.index][other.index] = forever
 		w.splitUntil[other.index][active.index] = forever
 	}
 	w.pause(active, leaseTime)
-	w.pass(promiseTime + returnTime + 2*pauseLeases*leaseTime)
+	w.pass(promiseTime + 2*pauseLeases*leaseTime)
 	w.require(w.isServed(), "a hung disk keeps the address")
+	w.require(w.blindLeads == blindLeads, "a hung disk costs the backups")
+}
+
+// starveBeforeSync starves all daemons for longer than the active gateway waits for a promised lease, while no standby is in sync.
+func (w *world) starveBeforeSync() {
+	if w.broken != nil {
+		return
+	}
+	w.setDisks(0)
+	w.restartStandbys()
+	for range 4 {
+		w.starve()
+	}
+	w.settle()
+	w.require(w.moves == 1 && w.standBys == 0, "a starved gateway gives way to a standby that is not in sync")
+}
+
+// restartStandbys restarts the other gateways, which then never receive all connections.
+func (w *world) restartStandbys() {
+	active := w.onlyHostWith(0)
+	w.snapshot = forever
+	for _, h := range w.hosts {
+		if h != active && !h.isWitness {
+			w.kill(h, 0)
+		}
+	}
+	w.pass(2 * leaseTime)
 }
 
 // raiseFalseAlarm makes one gateway miss another gateway's messages. Then the address is silent for less than a lease.
@@ -380,8 +402,7 @@ func TestMutations(t *testing.T) {
 		{"a voter is silent while it writes", voter, "return v.grant(node, r), true", "a = v.grant(node, r); return a, a.Granted > 0"},
 		{"the wait for all disks has a limit", "lease.go", "support != lease.AwaitsDisks", "true"},
 		{"writing the value is not writing", "../lease/support.go", "a.Granted == 0 || lacksValue", "a.Granted == 0 || lacksValue && false"},
-		{"promises are awaited forever", "lease.go", "return tooSlow", ""},
-		{"a slow gateway keeps the promises", "candidacy.go", " || now.Before(m.candidacy.yieldsUntil)", ""},
+		{"promises are awaited forever", "lease.go", "m.RequestSwitchover(now, successors[0])", ""},
 		{"a gateway that is not in sync does not wait", "candidacy.go", " || m.awaitsLastHolder(now)", ""},
 		{"a gateway that is not in sync waits forever", "candidacy.go", "now.Sub(c.abandonedAt) < m.c.Timeout+returnTime", "true"},
 		{"another holder is ignored", "lease.go", "m.candidate.IsSuperseded()", "false"},

@@ -176,15 +176,24 @@ func TestMoveAfterLostPacket(t *testing.T) {
 	t.Run("only its acknowledgement is lost", func(t *testing.T) { wantServedWithEachSeed(t, lose(1125)) })
 }
 
-// Both servers of a stateful service have reset the connection, while neither may answer.
-func TestStatefulConnectionThatNoServerHas(t *testing.T) {
-	d := newPacketTest(t, true)
-	d.step.policy.active = nobody
-	if d.answer(leg0, 0, 0, flagRST); d.clientGets(flagRST) {
-		t.Fatal("the client gets a RST, although the backup may still become active")
-	}
-	if d.answer(leg1, 0, 0, flagRST); !d.clientGets(flagRST) {
-		t.Error("the client gets no RST")
+// The primary of a stateful service has reset the connection, and no server may answer. The client waits only for a backup that could
+// continue.
+func TestStatefulConnectionBeyondRescue(t *testing.T) {
+	for name, loseBackup := range map[string]func(d *packetTest){
+		"the backup resets too": func(d *packetTest) { d.answer(leg1, 0, 0, flagRST) },
+		"the backup diverges": func(d *packetTest) {
+			d.step.policy.gated, d.conn.gate.status = 0, gateOpen
+			d.order(conn.Command{Kind: conn.CommandDiverged})
+		},
+	} {
+		d := newPacketTest(t, true)
+		d.step.policy.active = nobody
+		if d.answer(leg0, 0, 0, flagRST); d.clientGets(flagRST) {
+			t.Fatal("the client gets a RST, although the backup may still become active")
+		}
+		if loseBackup(d); !d.clientGets(flagRST) {
+			t.Errorf("%s, and the client gets no RST", name)
+		}
 	}
 }
 

@@ -90,6 +90,7 @@ type kernel struct {
 	addressUntil [2]time.Time
 	leaseUntil   [services]time.Time
 	turn         [services]int // world.turns when the data plane last served; 0: it will recover the sequence numbers
+	servedAt     [services]int // the address at which it did
 	terms        map[string]uint64
 }
 
@@ -223,7 +224,10 @@ func (w *world) start(h *host) {
 		if left.HasAddress {
 			kept.addressUntil[c.address] = h.addressUntil[c.address]
 			for _, service := range c.services {
-				kept.leaseUntil[service], kept.turn[service] = h.leaseUntil[service], h.turn[service]
+				kept.leaseUntil[service] = h.leaseUntil[service]
+				if h.servedAt[service] == c.address { // a connection cannot follow its service to another address
+					kept.turn[service], kept.servedAt[service] = h.turn[service], c.address
+				}
 			}
 		}
 	}
@@ -446,7 +450,7 @@ func (w *world) beginToServe(h *host, s *shard, service int) {
 	w.require(s.decided[service] >= w.stored[service], "a lost decision")
 	if h.turn[service] == 0 {
 		w.turns[service]++
-		h.turn[service] = w.turns[service]
+		h.turn[service], h.servedAt[service] = w.turns[service], s.address
 	}
 	w.require(h.turn[service] == w.turns[service], "old sequence numbers")
 }

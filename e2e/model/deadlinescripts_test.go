@@ -75,6 +75,33 @@ func TestRecoveryDeadline(t *testing.T) {
 	}
 }
 
+// After a takeover, one server's packets find the new gateway late. Only a client that waits makes the gateway give that server up.
+func TestLateServerAfterTakeover(t *testing.T) {
+	lateServer := func(hasClientSent bool) (isLost bool) {
+		d := newPacketTest(t, false)
+		d.takeOver()
+		d.command(commandRecheck, 0)
+		d.answer(leg0, 0, 0, 0)
+		if hasClientSent {
+			d.acknowledge(0, openWindow)
+		}
+		for range 20 {
+			d.wait(recheckEvery)
+			d.command(commandRecheck, 0)
+			if isLost = isLost || d.step.effects.lost[leg1] == lostSilent; d.sent(leg0) != nil {
+				d.answer(leg0, 0, 0, 0)
+			}
+		}
+		return isLost || d.conn.leg[leg1].state != u8(conn.LegRecovering)
+	}
+	if lateServer(false) {
+		t.Error("an idle connection loses its backup")
+	}
+	if !lateServer(true) {
+		t.Error("a client waits for the silent backup")
+	}
+}
+
 // A connection is reset in its recovery, far into a download. A server's retransmission is the only hint at the client's position,
 // so one keep-alive must lie before it, but close enough for a firewall that tracks windows.
 func TestKeepAliveTriesServersPosition(t *testing.T) {

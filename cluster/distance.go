@@ -123,13 +123,14 @@ func (l *LocalNode) measureVoters() {
 	}
 	l.mu.Unlock()
 	var distant []string
+	limit := toleratedOutage(l.timing()) * 3 / 4
 	for _, voter := range l.cfg.Cluster.Voters {
 		at, err := netip.ParseAddrPort(links[voter])
 		if err != nil {
 			continue
 		}
 		sample := l.sampleOf(func(round *probeRound) bool { return round.anySucceeds([]dialAttempt{{0, at, round.ask}}) })
-		if limit := toleratedOutage(l.timing()) * 3 / 4; sample() > limit && sample() > limit {
+		if first := sample(); first > limit && sample() > limit { // one slow sample may be this daemon's own delay
 			distant = append(distant, voter)
 		}
 	}

@@ -193,6 +193,7 @@ func TestSuccessorNamesItsTable(t *testing.T) {
 				t.Fatal(err)
 			}
 			p.stateWriter.writeLast()
+			synctest.Wait()
 			backup := groupOf(p.groups, p.services[2]).machine.Decisions().Servers[1]
 			return backup.Missed == nil && backup.Stale == nil
 		}

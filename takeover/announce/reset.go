@@ -9,6 +9,8 @@ import (
 	"slices"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/takeover/handshake"
 )
 
 // Connection is a client's TCP connection to a virtual IP.
@@ -45,10 +47,9 @@ func (c Connection) strayACK() []byte {
 func (c Connection) sendToClient(segment []byte) error {
 	client := c.Client.Addr()
 	family := unix.AF_INET6
-	var to unix.Sockaddr = &unix.SockaddrInet6{Addr: client.As16()}
+	to := handshake.Sockaddr(netip.AddrPortFrom(client, 0))
 	if client.Is4() {
 		family = unix.AF_INET
-		to = &unix.SockaddrInet4{Addr: client.As4()}
 	}
 	fd, err := unix.Socket(family, unix.SOCK_RAW|unix.SOCK_CLOEXEC, unix.IPPROTO_RAW)
 	if err != nil {

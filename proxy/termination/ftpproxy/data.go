@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sttcp/takeover/handshake"
 )
 
 const (
@@ -127,14 +129,11 @@ func (d *dataConn) finish() {
 }
 
 // hasUnacknowledged reports whether the connection is open and the peer has yet to acknowledge some bytes.
-func (d *dataConn) hasUnacknowledged() (has bool) {
+func (d *dataConn) hasUnacknowledged() bool {
 	raw, err := d.socket.SyscallConn()
 	if err != nil {
 		return false
 	}
-	_ = raw.Control(func(fd uintptr) { // it fails only if the socket is closed
-		info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO)
-		has = err == nil && info.State != unix.BPF_TCP_CLOSE && info.Unacked+info.Notsent_bytes > 0
-	})
-	return has
+	info := handshake.TCPInfo(raw)
+	return info.State != unix.BPF_TCP_CLOSE && info.Unacked+info.Notsent_bytes > 0
 }

@@ -19,6 +19,7 @@ import (
 	"sttcp/cmd/sttcp/internal/explain"
 	"sttcp/configs"
 	"sttcp/proxy/protocol"
+	"sttcp/takeover/handshake"
 )
 
 const (
@@ -235,10 +236,8 @@ func (r relay) writeToBackup(request []byte) {
 // zero values after an error.
 func receivedBy(leg *net.TCPConn) (total uint64, hasUnread bool) {
 	if socket, err := leg.SyscallConn(); err == nil {
+		total = handshake.TCPInfo(socket).Bytes_received
 		_ = socket.Control(func(fd uintptr) {
-			if info, err := unix.GetsockoptTCPInfo(int(fd), unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
-				total = info.Bytes_received
-			}
 			unread, _ := unix.IoctlGetInt(int(fd), unix.SIOCINQ)
 			hasUnread = unread > 0
 		})

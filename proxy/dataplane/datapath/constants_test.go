@@ -19,6 +19,7 @@ func TestConstantsMatchPlane(t *testing.T) {
 		"compare.GateWindow":        {compare.GateWindow, int(planeConstantC_GATE_WINDOW)},
 		"compare.MaskContext":       {compare.MaskContext, int(planeConstantC_MASK_CONTEXT)},
 		"conn.FINFollows":           {int(conn.FINFollows.Milliseconds()), int(planeConstantC_FIN_FOLLOWS)},
+		"conn.RecoveryTimeout":      {int(conn.RecoveryTimeout.Milliseconds()), int(planeConstantC_PRIMARY_OUTAGE)},
 		"conn.BlockSize":            {conn.BlockSize, int(planeConstantC_BLOCK)},
 		"configs.PortsPerAddress":   {configs.PortsPerAddress, int(planeConstantC_RANGE_PORTS)},
 		"the size of a pool":        {configs.MaxSourceAddresses + 1, int(planeConstantC_POOL_ADDRESSES)},

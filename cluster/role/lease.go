@@ -32,7 +32,7 @@ const (
 type leasePeriod struct {
 	leads    bool          // Step has already returned Lead
 	until    time.Time     // end of the lease, as last given to the data plane
-	waited   time.Duration // time without the lease, while another gateway might have got it; see countWait
+	waited   time.Duration // time without the lease, while another gateway might have obtained it; see countWait
 	unheard  time.Duration // time since a majority last promised this gateway's ballot; see countWait
 	proposal *QuorumWrite  // the last call of Propose
 	whyEnded StandbyReason

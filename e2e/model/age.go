@@ -164,7 +164,9 @@ func (w *world) rests() bool {
 		return true
 	}
 	c := &w.serving().conn
-	isTakingOver := w.second != nil && w.now >= w.takeover.at && !(w.stopped() && w.second.knows() && w.second.served)
+	isTakeoverDue := w.second != nil && w.now >= w.takeover.at
+	hasTakenOver := isTakeoverDue && w.stopped() && w.second.knows() && w.second.served
+	isTakingOver := isTakeoverDue && !hasTakenOver
 	return phaseOf(c) == conn.PhaseServing && c.waits == 0 && !isJoining(c) && !isTakingOver && w.replication.isApplied()
 }
 

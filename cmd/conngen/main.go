@@ -23,9 +23,9 @@ import (
 
 // The C types to generate. An enum must also be in struct enums (proxy/dataplane/bpf/tc/plane.c).
 var (
-	enums = strings.Fields(`command_kind drop_reason end_reason event_kind gate_status termination join_state leg_close leg_lag
-		leg_state lost_reason option origin phase proof_state server_state takeover_state tap_kind trace_kind token_state wait_cause`)
-	structs = strings.Fields(`command command_frame conn entry event segment step tap trace_record trace_selection tracer
+	enums = strings.Fields(`access_verdict command_kind drop_reason end_reason event_kind gate_status termination join_state leg_close
+		leg_lag leg_state lost_reason option origin phase proof_state server_state takeover_state tap_kind trace_kind token_state wait_cause`)
+	structs = strings.Fields(`access_query command command_frame conn entry event segment step tap trace_record trace_selection tracer
 		transfer tuple compare_event waiter`)
 	// These enums also get a table of their names.
 	namedEnums = strings.Fields(`command_kind drop_reason phase`)

@@ -1,7 +1,6 @@
 package controller
 
 import (
-	"errors"
 	"fmt"
 	"iter"
 	"maps"
@@ -69,21 +68,13 @@ func (w *workerManager) start(listeners []int) error {
 		w.Start(nil)
 		return nil
 	}
-	pending, err := w.plane.Tickets()
-	if err != nil {
-		return fmt.Errorf("start the worker: %w", err)
-	}
-	loads, err := w.plane.Loads()
-	if err != nil {
-		return fmt.Errorf("start the worker: %w", errors.Join(err, pending.Close()))
-	}
-	inherited := []*os.File{pending, loads}
-	for _, listener := range listeners {
-		fd, err := unix.FcntlInt(uintptr(listener), unix.F_DUPFD_CLOEXEC, 0)
+	var inherited []*os.File
+	for _, original := range append(w.plane.WorkerObjects(), listeners...) {
+		fd, err := unix.FcntlInt(uintptr(original), unix.F_DUPFD_CLOEXEC, 0)
 		if err != nil {
-			return fmt.Errorf("start the worker: copy a listener: %w", err)
+			return fmt.Errorf("start the worker: copy a file descriptor: %w", err)
 		}
-		inherited = append(inherited, os.NewFile(uintptr(fd), "listener"))
+		inherited = append(inherited, os.NewFile(uintptr(fd), "inherited"))
 	}
 	w.Start(inherited)
 	w.reports.postToFTP(func(s *service) { s.writers.recordAdopted() })

@@ -423,7 +423,7 @@ func TestLoadsOfWorkers(t *testing.T) {
 	d := l.open(t, func(s *Service) { s.Servers[0].MaxConn, s.Servers[1].MaxConn = 1, 1 })
 	w := newWorker(t, l.gateway, d, conn.TerminationReencryptors)
 	l.echo(t)
-	file, err := d.Loads()
+	file, err := fileOf(d.objs.Loads)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -10,11 +10,13 @@ import (
 	"maps"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync/atomic"
 	"syscall"
 	"testing"
 
+	"github.com/cilium/ebpf"
 	"github.com/pires/go-proxyproto"
 	"golang.org/x/sys/unix"
 
@@ -38,10 +40,16 @@ type worker struct {
 	clients   chan net.Conn // accepted at a virtual IP
 }
 
+// fileOf returns a new file for a map, as a worker inherits it.
+func fileOf(m *ebpf.Map) (*os.File, error) {
+	fd, err := syscall.Dup(m.FD())
+	return os.NewFile(uintptr(fd), "map"), err
+}
+
 // newWorker gives the services of a data plane termination and direct services, and starts a worker on the data plane's host.
 func newWorker(t *testing.T, h *host, d *Datapath, kind conn.Termination) *worker {
 	t.Helper()
-	file, err := d.Tickets()
+	file, err := fileOf(d.objs.Tickets)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -102,8 +102,8 @@ func (s *Supervisor) Update(service string, change func(*control.Service)) {
 	}
 }
 
-// Start adopts the workers of previous daemons, and starts a new worker in the background. inherited contains the data plane's
-// tickets, its loads and the worker listeners, unless Config.Setup is empty. The supervisor closes these files.
+// Start adopts the workers of previous daemons, and starts a new worker in the background. inherited contains the files from
+// control.TicketsFD on, unless Config.Setup is empty. The supervisor closes these files.
 func (s *Supervisor) Start(inherited []*os.File) {
 	s.adopt()
 	if !s.needsWorker() {

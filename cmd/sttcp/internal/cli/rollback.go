@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"bufio"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -16,7 +17,7 @@ import (
 
 // rollbackFiles holds a daemon's program and configuration as open files, which the daemon passes to its successor. If the successor cannot
 // start, it executes the old program with the old configuration. A failed reload therefore changes nothing, even if both files have been
-// removed from the disk.
+// removed from the disk. The configuration is a line of JSON, and the successor's own configuration follows it.
 type rollbackFiles struct{ program, configuration *os.File }
 
 // The daemons pass descriptors in the environment.
@@ -25,14 +26,17 @@ const (
 	refusalVariable  = "_STTCP_REFUSAL"  // from the successor on a rollback: why it could not start
 )
 
-// newRollbackFiles returns the files with which a successor can roll back to this daemon.
-func newRollbackFiles(content *configs.File) (*rollbackFiles, error) {
+// newRollbackFiles returns the files with which a successor can roll back to this daemon. checked is the output of checkReload.
+func newRollbackFiles(content *configs.File, checked []byte) (*rollbackFiles, error) {
 	fd, err := unix.MemfdCreate("configuration", unix.MFD_CLOEXEC)
 	if err != nil {
 		return nil, fmt.Errorf("keep the running configuration: %w", err)
 	}
 	f := &rollbackFiles{configuration: os.NewFile(uintptr(fd), "configuration")}
 	if err = json.NewEncoder(f.configuration).Encode(content); err == nil {
+		_, err = f.configuration.Write(checked)
+	}
+	if err == nil {
 		f.program, err = os.Open("/proc/self/exe")
 	}
 	if err != nil {
@@ -54,6 +58,15 @@ func inheritFallback() (f *rollbackFiles, refusal string) {
 	unix.CloseOnExec(configuration)
 	f = &rollbackFiles{os.NewFile(uintptr(program), "program"), os.NewFile(uintptr(configuration), "configuration")}
 	return f, os.Getenv(refusalVariable)
+}
+
+// checked returns the configuration that the check before the reload has accepted, or nil if the previous daemon has not passed it on.
+func (f *rollbackFiles) checked() (content *configs.File) {
+	lines := bufio.NewReader(io.NewSectionReader(f.configuration, 0, math.MaxInt64))
+	if _, err := lines.ReadBytes('\n'); err != nil || json.NewDecoder(lines).Decode(&content) != nil {
+		return nil
+	}
+	return content
 }
 
 // passOn makes the next program inherit the files and returns the variable that names them.

@@ -13,7 +13,7 @@ import (
 // If the former configuration is not valid any more, as after the removal of a file that it names, nobody else reports why the
 // reload has failed.
 func TestFailedFallbackNamesBothCauses(t *testing.T) {
-	prev, err := newRollbackFiles(&configs.File{Text: []byte("misspelt: 1")})
+	prev, err := newRollbackFiles(&configs.File{Text: []byte("misspelt: 1")}, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

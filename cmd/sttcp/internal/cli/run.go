@@ -57,6 +57,7 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	a.flush = lines.Flush
 	o := node.Options{Version: Version(), Events: events.NewBuffer(), LogLost: lines.Lost, LogShortages: lines.Shortages, Refusal: refusal}
 	if prev != nil {
+		source.content = prev.checked()
 		fallBack := func(cause error) error { return prev.exec(cause, []string{"-c", source.file}, lines.Flush) }
 		o.Fallback = &reload.Rollback{Exec: fallBack, Release: prev.close}
 	}

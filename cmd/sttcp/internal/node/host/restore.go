@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+	"golang.org/x/time/rate"
 
 	"sttcp/proxy/dataplane/datapath"
 	"sttcp/proxy/support/wait"
@@ -33,11 +34,10 @@ func (a *Addresses) StartRestoring(plane DataPlane, owner DesiredAddresses) (sto
 // retryAfter is the delay before a failed restore is retried.
 const retryAfter = time.Second
 
-// After maxRemovals removals within a minute, somebody is probably removing the objects on purpose. The loop then restores them only every
-// removalPause.
+// Another program may remove the objects again and again. After firstWarnings warnings, the log then gets one in each warnEvery.
 const (
-	maxRemovals  = 3
-	removalPause = 10 * time.Second
+	firstWarnings = 10
+	warnEvery     = 10 * time.Second
 )
 
 // After each round, the loop rests restFactor times as long as the round has kept a processor busy. A round reads all interfaces, so on a
@@ -49,7 +49,7 @@ const restFactor = 30
 func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner DesiredAddresses) {
 	sweep := time.NewTicker(a.addressFuncs.Sweep)
 	defer sweep.Stop()
-	var removals []time.Time // times of the last removals
+	warnings := rate.NewLimiter(rate.Every(warnEvery), firstWarnings)
 	for last := ""; ctx.Err() == nil; {
 		var retry <-chan time.Time
 		if last != "" {
@@ -63,18 +63,13 @@ func (a *Addresses) restoreLoop(ctx context.Context, plane DataPlane, owner Desi
 		case <-sweep.C:
 		case remover = <-a.changed:
 		}
-		if n := len(removals); n == maxRemovals && time.Since(removals[0]) < time.Minute && time.Since(removals[n-1]) < removalPause {
-			continue
-		}
 		var restored []string
 		var isUnfinished bool
 		var err error
 		busy := processorTimeOf(func() { restored, isUnfinished, err = a.restore(plane, owner) })
-		if len(restored) > 0 {
+		if len(restored) > 0 && warnings.Allow() {
 			a.log.Warn("restored objects that the gateway needs on this host",
 				"missing", restored, "removed_by", remover, "to_stop_the_gateway", fmt.Sprint("kill ", os.Getpid()))
-			removals = append(removals, time.Now())
-			removals = removals[max(0, len(removals)-maxRemovals):]
 		}
 		now := ""
 		if err != nil {

@@ -1,6 +1,7 @@
 package hostnet
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -8,14 +9,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// RouteFilter selects routes of the main table. A field that is 0 selects all.
+// RouteFilter selects routes. A field that is 0 selects all.
 type RouteFilter struct {
+	Table     int // 0: the main table
 	Family    int
 	LinkIndex int
 	Protocol  netlink.RouteProtocol
 }
 
-// VisitRoutes calls visit with the selected routes of the main table, until visit returns false. Routes to the same network come in
+// VisitRoutes calls visit with the selected routes, until visit returns false. Routes to the same network come in
 // order of preference.
 //
 // It takes seconds to read a full BGP table. So the kernel applies the filter, and sends no further routes once visit has returned false.
@@ -29,8 +31,8 @@ func VisitRoutes(filter RouteFilter, visit func(netlink.Route) (wantsMore bool))
 		return fmt.Errorf("list routes: %w", err)
 	}
 	wantsMore := true
-	request := &netlink.Route{Table: unix.RT_TABLE_MAIN, LinkIndex: filter.LinkIndex, Protocol: filter.Protocol}
-	err = h.RouteListFilteredIter(filter.Family, request, 0, func(r netlink.Route) bool {
+	request := &netlink.Route{Table: cmp.Or(filter.Table, unix.RT_TABLE_MAIN), LinkIndex: filter.LinkIndex, Protocol: filter.Protocol}
+	err = h.RouteListFilteredIter(filter.Family, request, netlink.RT_FILTER_TABLE, func(r netlink.Route) bool {
 		if wantsMore = visit(r); !wantsMore {
 			h.Close() // otherwise package netlink would receive and discard the rest
 		}
@@ -43,11 +45,25 @@ func VisitRoutes(filter RouteFilter, visit func(netlink.Route) (wantsMore bool))
 	return fmt.Errorf("list routes: %w", err)
 }
 
-// HasRoute reports whether one of the selected routes of the main table matches.
+// HasRoute reports whether one of the selected routes matches.
 func HasRoute(filter RouteFilter, matches func(netlink.Route) bool) (hasRoute bool, err error) {
 	err = VisitRoutes(filter, func(r netlink.Route) bool {
 		hasRoute = matches(r)
 		return !hasRoute
 	})
 	return hasRoute, err
+}
+
+// RoutedAddrs returns the addresses that the host has only by a route of type `local`, as Google Cloud's agent adds for a load balancer.
+// It leaves out routes to whole networks.
+func RoutedAddrs() (all []netlink.Addr, err error) {
+	err = VisitRoutes(RouteFilter{Table: unix.RT_TABLE_LOCAL}, func(r netlink.Route) bool {
+		if r.Type == unix.RTN_LOCAL && r.Protocol != unix.RTPROT_KERNEL && r.Dst != nil {
+			if ones, bits := r.Dst.Mask.Size(); ones == bits {
+				all = append(all, netlink.Addr{IPNet: r.Dst, LinkIndex: r.LinkIndex})
+			}
+		}
+		return true
+	})
+	return all, err
 }

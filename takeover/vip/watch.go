@@ -3,17 +3,20 @@ package vip
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
 	"strings"
 	"sync"
+	"unsafe"
 
 	"github.com/mdlayher/netlink"
+	"golang.org/x/net/bpf"
 	"golang.org/x/sys/unix"
 )
 
-// Watcher calls a function whenever interfaces, addresses, routing rules, IPsec policies or tc programs of a network namespace change. The
-// function must read the current state itself, so that a lost notification does no harm. Extending an address's lifetime is not reported as
-// a change.
+// Watcher calls a function whenever interfaces, addresses, local routes, routing rules, IPsec policies or tc programs of a network namespace
+// change. The function must read the current state itself, so that a lost notification does no harm. Extending an address's lifetime is not
+// reported as a change.
 type Watcher struct {
 	conn     *netlink.Conn
 	policies *netlink.Conn // nil if the kernel has no IPsec or the daemon does not have CAP_NET_ADMIN
@@ -23,7 +26,18 @@ type Watcher struct {
 // groups are the kernel's notification groups (linux/rtnetlink.h). golang.org/x/sys has no masks
 // for the last two.
 const groups = unix.RTMGRP_LINK | unix.RTMGRP_TC | unix.RTMGRP_IPV4_IFADDR | unix.RTMGRP_IPV6_IFADDR |
-	1<<(unix.RTNLGRP_IPV4_RULE-1) | 1<<(unix.RTNLGRP_IPV6_RULE-1)
+	unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV6_ROUTE | 1<<(unix.RTNLGRP_IPV4_RULE-1) | 1<<(unix.RTNLGRP_IPV6_RULE-1)
+
+// onlyLocalRoutes is a socket filter that drops the notifications about other routes, of which a BGP speaker causes millions.
+var onlyLocalRoutes, _ = bpf.Assemble([]bpf.Instruction{
+	bpf.LoadAbsolute{Off: uint32(unsafe.Offsetof(unix.NlMsghdr{}.Type)), Size: 1}, // the low byte: the gateway runs only on little-endian hosts
+	bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.RTM_NEWROUTE, SkipTrue: 1},
+	bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.RTM_DELROUTE, SkipFalse: 2},
+	bpf.LoadAbsolute{Off: uint32(unix.SizeofNlMsghdr + unsafe.Offsetof(unix.RtMsg{}.Type)), Size: 1},
+	bpf.JumpIf{Cond: bpf.JumpEqual, Val: unix.RTN_LOCAL, SkipFalse: 1},
+	bpf.RetConstant{Val: math.MaxUint32},
+	bpf.RetConstant{Val: 0},
+})
 
 // Watch starts a Watcher for the network namespace of the calling thread. If a program has removed an address, a routing rule or a tc
 // program, changed receives the name of that program; otherwise it receives "". Calls may be concurrent.
@@ -31,6 +45,9 @@ func Watch(changed func(remover string)) (*Watcher, error) {
 	conn, err := netlink.Dial(unix.NETLINK_ROUTE, &netlink.Config{Groups: groups})
 	if err != nil {
 		return nil, fmt.Errorf("watch interfaces: %w", err)
+	}
+	if err := conn.SetBPF(onlyLocalRoutes); err != nil {
+		return nil, fmt.Errorf("watch interfaces: %w", errors.Join(err, conn.Close()))
 	}
 	w := &Watcher{conn: conn}
 	w.reader.Go(func() {

@@ -80,7 +80,7 @@ func TestRefusedFormsNameLineAndCause(t *testing.T) {
 	for text, want := range map[string]string{
 		" drain: 1s\n" + one:                                ":2: not valid YAML: the document has ended before this line",
 		"{drain: 1s}\n" + one:                               ":2: not valid YAML: the document has ended before this line",
-		one + "...\ndrain: 1s\n":                            ":7: not valid YAML: the document has ended before this line",
+		one + "...\ndrain: 1s\n":                            ":7: the file contains a second document",
 		one + "---\nlog: {}\nlog: {}\n":                     ":6: the file contains a second document",
 		one + "---\nlog:\n\tlevel: debug\n":                 ":8: not valid YAML",
 		one + inUTF16("drain: 1s\n", false):                 ":1: it contains NUL bytes",

@@ -32,13 +32,16 @@ func TestTableMemory(t *testing.T) {
 func TestNeededMemory(t *testing.T) {
 	oneLeg, twoLegs := configs.VirtualIP{}, configs.VirtualIP{Services: []configs.Service{{Legs: 2}}}
 	manySources := configs.VirtualIP{SourceAddresses: []netip.Prefix{netip.MustParsePrefix("10.9.0.64/26")}}
+	million := []*configs.AddressList{{AddressLen: 4, Bounds: make([]byte, 8_000_000)}}
+	listed := configs.VirtualIP{Services: []configs.Service{{Access: configs.AccessLists{Deny: million}}, {Access: configs.AccessLists{Allow: million}}}}
 	for _, test := range []struct {
 		connections, processors int
 		vip                     configs.VirtualIP
 		mib                     int
 	}{
-		{1024, 2, oneLeg, 90}, {1024, 2, twoLegs, 107}, {30720, 2, oneLeg, 130}, {30720, 2, twoLegs, 193},
-		{1 << 20, 2, oneLeg, 1505}, {1 << 20, 2, twoLegs, 1774}, {1024, 258, oneLeg, 143}, {1024, 2, manySources, 113},
+		{1024, 2, oneLeg, 99}, {1024, 2, twoLegs, 115}, {30720, 2, oneLeg, 139}, {30720, 2, twoLegs, 202},
+		{1 << 20, 2, oneLeg, 1514}, {1 << 20, 2, twoLegs, 1783}, {1024, 258, oneLeg, 176}, {1024, 2, manySources, 121},
+		{1024, 2, listed, 194},
 	} {
 		cfg := &configs.Config{Node: configs.Node{MaxConnections: test.connections}, VirtualIPs: []configs.VirtualIP{test.vip}}
 		bytes, err := neededMemory(cfg, test.processors)

@@ -8,7 +8,6 @@ import (
 	"testing/synctest"
 	"time"
 
-	"sttcp/cluster/membership"
 	"sttcp/cluster/role"
 	"sttcp/configs"
 )
@@ -95,7 +94,7 @@ func TestDistantVoter(t *testing.T) {
 	for roundTrip, want := range map[time.Duration]bool{400 * time.Millisecond: true, 650 * time.Millisecond: false} {
 		synctest.Test(t, func(t *testing.T) {
 			l := newDistantStandby(t, never, roundTrip).node
-			l.peers["g2"], l.receivers["g2"] = &peer{Node: membership.Node{Link: "10.0.0.2:7947"}}, &incomingStream{}
+			l.peers["g2"], l.receivers["g2"] = &peer{Link: "10.0.0.2:7947"}, &incomingStream{}
 			if l.measureVoters(); l.canGetVote("g2") != want {
 				t.Errorf("a voter at %v counts: %t", roundTrip, !want)
 			}

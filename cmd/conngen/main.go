@@ -184,9 +184,9 @@ func fieldName(name string) string {
 
 // camel turns lost_reason and LOST_REASON into LostReason.
 func camel(name string) string {
-	var out string
+	var out strings.Builder
 	for word := range strings.SplitSeq(strings.ToLower(name), "_") {
-		out += strings.ToUpper(word[:1]) + word[1:]
+		out.WriteString(strings.ToUpper(word[:1]) + word[1:])
 	}
-	return out
+	return out.String()
 }

@@ -255,7 +255,7 @@ func (p *plane) passGigabytes() {
 // receiveWithoutPayload runs the step for an endpoint's next segment, as if both servers' bytes were zeros.
 func (p *plane) receiveWithoutPayload(t *tcp, length uint32) {
 	w, s := p.world, &p.step
-	in := packet{from: t.node, segment: segment{seq: t.nxt, ack: t.rcv(), length: length, flags: flagACK}}
+	in := packet{from: t.node, seq: t.nxt, ack: t.rcv(), length: length, flags: flagACK}
 	in.window = uint16(t.newWindow() >> t.shift)
 	p.prepare(&in, originWire)
 	s.policy.gate_window = maxFlight

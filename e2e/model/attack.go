@@ -24,7 +24,7 @@ func (a *attacker) attack() {
 		w.set(&a.next, w.random.Int64N(1000))
 	}
 	from := uint8(w.random.IntN(3))
-	p := packet{from: from, to: gatewayEnd, forged: true, segment: segment{flags: flagACK, window: uint16(w.random.Uint32())}}
+	p := packet{from: from, to: gatewayEnd, forged: true, flags: flagACK, window: uint16(w.random.Uint32())}
 	switch w.random.IntN(5) {
 	case 0:
 		p.flags = flagRST

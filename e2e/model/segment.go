@@ -2,6 +2,8 @@
 
 package model
 
+import "strings"
+
 import "fmt"
 
 // segment has the layout of struct segment in conn.h.
@@ -40,25 +42,25 @@ type packet struct {
 
 // describe formats a segment like tcpdump, with relative sequence numbers.
 func (s *segment) describe(iss, irs uint32) string {
-	text := ""
+	var text strings.Builder
 	for i, name := range "FSRP.U" {
 		if s.flags&(1<<i) != 0 && name != '.' {
-			text += string(name)
+			text.WriteString(string(name))
 		}
 	}
-	text += fmt.Sprintf(" seq %d", int32(s.seq-iss))
+	fmt.Fprintf(&text, " seq %d", int32(s.seq-iss))
 	if s.length > 0 {
-		text += fmt.Sprintf(":%d", int32(s.seq+s.length-iss))
+		fmt.Fprintf(&text, ":%d", int32(s.seq+s.length-iss))
 	}
 	if s.flags&flagACK != 0 {
-		text += fmt.Sprintf(" ack %d", int32(s.ack-irs))
+		fmt.Fprintf(&text, " ack %d", int32(s.ack-irs))
 	}
-	text += fmt.Sprintf(" win %d", s.window)
+	fmt.Fprintf(&text, " win %d", s.window)
 	for i := range int(s.sacks) {
-		text += fmt.Sprintf(" sack %d:%d", int32(s.sack[2*i]-irs), int32(s.sack[2*i+1]-irs))
+		fmt.Fprintf(&text, " sack %d:%d", int32(s.sack[2*i]-irs), int32(s.sack[2*i+1]-irs))
 	}
 	if s.options&optTimestamps != 0 {
-		text += fmt.Sprintf(" ts %d/%d", s.tsval, s.tsecr)
+		fmt.Fprintf(&text, " ts %d/%d", s.tsval, s.tsecr)
 	}
-	return text
+	return text.String()
 }

@@ -124,12 +124,13 @@ func Keep() {
 func PassOn() string {
 	sockets.Lock()
 	defer sockets.Unlock()
-	list := variable + "="
+	var list strings.Builder
+	list.WriteString(variable + "=")
 	for n, file := range sockets.kept {
 		_, _ = unix.FcntlInt(file.Fd(), unix.F_SETFD, 0) // it fails only for a closed file
-		list += fmt.Sprintln(file.Fd(), n.network, n.address)
+		fmt.Fprintln(&list, file.Fd(), n.network, n.address)
 	}
-	return list
+	return list.String()
 }
 
 // Release closes the previous daemon's sockets, except those in use. A daemon calls it when its start has succeeded.

@@ -161,11 +161,12 @@ func StartHAProxyWith(ctx context.Context, h *lab.Host, sections string, ports [
 
 // HAProxySection returns a section that passes a port to the same port of some servers.
 func HAProxySection(port int, servers ...*lab.Host) string {
-	section := fmt.Sprintf("listen port%d\n  bind :::%[1]d v4v6\n", port)
+	var section strings.Builder
+	fmt.Fprintf(&section, "listen port%d\n  bind :::%[1]d v4v6\n", port)
 	for _, s := range servers {
-		section += fmt.Sprintf("  server %s %v:%d\n", s.Name, s.Addr4(), port)
+		fmt.Fprintf(&section, "  server %s %v:%d\n", s.Name, s.Addr4(), port)
 	}
-	return section
+	return section.String()
 }
 
 // StartHAProxySections is StartHAProxyWith for a caller that writes all sections. It waits until HAProxy listens on a port.

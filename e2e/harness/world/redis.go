@@ -61,11 +61,12 @@ func (w *World) RestartPrimary(c *rig.Conn, ask func() error) {
 
 // RESP returns a command of Redis without its last byte, which Conn.Send adds.
 func RESP(words ...string) string {
-	command := fmt.Sprintf("*%d\r\n", len(words))
+	var command strings.Builder
+	fmt.Fprintf(&command, "*%d\r\n", len(words))
 	for _, word := range words {
-		command += fmt.Sprintf("$%d\r\n%s\r\n", len(word), word)
+		fmt.Fprintf(&command, "$%d\r\n%s\r\n", len(word), word)
 	}
-	return strings.TrimSuffix(command, "\n")
+	return strings.TrimSuffix(command.String(), "\n")
 }
 
 // WantString sends a command whose response is a bulk string.

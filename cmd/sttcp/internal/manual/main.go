@@ -77,19 +77,20 @@ func writeAll(share, documents string) error {
 
 // writePages writes a page for cmd, and one for each command below it.
 func writePages(cmd *cobra.Command, folder, documents string) error {
-	description := literal.Replace(cmp.Or(cmd.Long, cmd.Short+"."))
+	var description strings.Builder
+	description.WriteString(literal.Replace(cmp.Or(cmd.Long, cmd.Short+".")))
 	for _, sub := range cmd.Commands() {
 		if !sub.IsAvailableCommand() {
 			continue
 		}
-		description += definition(sub.CommandPath(), sub.Short)
+		description.WriteString(definition(sub.CommandPath(), sub.Short))
 		if err := writePages(sub, folder, documents); err != nil {
 			return err
 		}
 	}
 	cmd.InitDefaultHelpFlag()
 	cmd.Use += " [flags]" // cobra adds this only for visible flags
-	cmd.Long = description + takeOptions(cmd.Flags()) + fmt.Sprintf(filesSection, documents)
+	cmd.Long = description.String() + takeOptions(cmd.Flags()) + fmt.Sprintf(filesSection, documents)
 	cmd.DisableAutoGenTag = true
 	name := strings.ReplaceAll(cmd.CommandPath(), " ", "-") + ".8"
 	return write(filepath.Join(folder, name), func(w io.Writer) error {

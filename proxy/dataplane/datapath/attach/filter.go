@@ -33,7 +33,7 @@ func planeFilter(ifindex int) filterPlace {
 
 // find returns the filter, or nil if there is none.
 func (p filterPlace) find(h *netlink.Handle) (*netlink.BpfFilter, error) {
-	all, err := h.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: p.ifindex}}, p.parent)
+	all, err := h.FilterList(&netlink.GenericLink{Index: p.ifindex}, p.parent)
 	if err != nil {
 		return nil, netdev.UnlessGone(fmt.Errorf("list filters of interface %d: %w", p.ifindex, err))
 	}
@@ -48,8 +48,8 @@ func (p filterPlace) find(h *netlink.Handle) (*netlink.BpfFilter, error) {
 // clsact returns the qdisc that holds an interface's filters.
 func clsact(ifindex int) netlink.Qdisc {
 	return &netlink.GenericQdisc{
-		QdiscAttrs: netlink.QdiscAttrs{LinkIndex: ifindex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT},
-		QdiscType:  "clsact",
+		LinkIndex: ifindex, Handle: netlink.MakeHandle(0xffff, 0), Parent: netlink.HANDLE_CLSACT,
+		QdiscType: "clsact",
 	}
 }
 
@@ -59,9 +59,7 @@ func (p filterPlace) attach(h *netlink.Handle, program *ebpf.Program) error {
 		return netdev.UnlessGone(fmt.Errorf("attach data plane to interface %d: add clsact: %w", p.ifindex, err))
 	}
 	filter := &netlink.BpfFilter{
-		FilterAttrs: netlink.FilterAttrs{
-			LinkIndex: p.ifindex, Parent: p.parent, Handle: 1, Priority: filterPriority, Protocol: unix.ETH_P_ALL,
-		},
+		LinkIndex: p.ifindex, Parent: p.parent, Handle: 1, Priority: filterPriority, Protocol: unix.ETH_P_ALL,
 		Fd: program.FD(), Name: p.name, DirectAction: true,
 	}
 	if err := h.FilterReplace(filter); err != nil {
@@ -79,7 +77,7 @@ func removeFilter(h *netlink.Handle, ifindex int) (isRemoved bool, err error) {
 	if err := h.FilterDel(filter); err != nil {
 		return false, netdev.UnlessGone(fmt.Errorf("detach data plane from interface %d: %w", ifindex, err))
 	}
-	link := &netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}
+	link := &netlink.GenericLink{Index: ifindex}
 	in, inErr := h.FilterList(link, netlink.HANDLE_MIN_INGRESS)
 	out, outErr := h.FilterList(link, netlink.HANDLE_MIN_EGRESS)
 	if err := errors.Join(inErr, outErr); err != nil || len(in)+len(out) > 0 {
@@ -93,7 +91,7 @@ func removeFilter(h *netlink.Handle, ifindex int) (isRemoved bool, err error) {
 
 // filtersBefore is ProgramsBefore for a kernel without tcx.
 func filtersBefore(ifindex int) (names []string, err error) {
-	filters, err := netlink.FilterList(&netlink.GenericLink{LinkAttrs: netlink.LinkAttrs{Index: ifindex}}, netlink.HANDLE_MIN_INGRESS)
+	filters, err := netlink.FilterList(&netlink.GenericLink{Index: ifindex}, netlink.HANDLE_MIN_INGRESS)
 	if err != nil {
 		return nil, fmt.Errorf("list filters of interface %d: %w", ifindex, err)
 	}

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -193,15 +194,15 @@ func (s *shard) Eligibility() (election.Eligibility, []string) {
 func checkRouters(all []*shard) {
 	byInterfaces := map[string][]string{}
 	for _, v := range all {
-		var key string
+		var key strings.Builder
 		for _, a := range v.needed {
-			key += fmt.Sprintln(a.Interface, a.IP().Is4())
+			fmt.Fprintln(&key, a.Interface, a.IP().Is4())
 		}
-		if _, isKnown := byInterfaces[key]; !isKnown {
-			byInterfaces[key] = announce.SilentRouters(v.needed) // before the lock, because a takeover waits for it
+		if _, isKnown := byInterfaces[key.String()]; !isKnown {
+			byInterfaces[key.String()] = announce.SilentRouters(v.needed) // before the lock, because a takeover waits for it
 		}
 		v.mu.Lock()
-		v.silent = byInterfaces[key]
+		v.silent = byInterfaces[key.String()]
 		v.mu.Unlock()
 	}
 }

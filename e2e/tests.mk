@@ -259,11 +259,12 @@ pictures: lab
 # Its last rows (FIGURES=servers) have a client at 20 ms, and servers of whose packets 1 % come 0.5 ms late, or 0.1 % are lost.
 # LONG=10m instead runs short connections for so long on each way, and prints each second's count.
 # DEATHS=1 instead measures the death of a machine with 100 and with 1,000 services.
+# LISTS=1 instead measures a block list of a million prefixes.
 bench: machine ## measures the gateway beside HAProxy (root)
 	$(INSTALL) iproute2 nftables ethtool nginx-light haproxy keepalived wrk redis-server openssh-server openssh-client vsftpd curl
 	$(GO) build -o bin/bench ./e2e/bench
 	STTCP_BIN=$(CURDIR)/$(BIN) bin/bench -columns '$(WAYS)' -rows '$(FIGURES)' $(if $(BEFORE),-before $(BEFORE)) \
-	  $(if $(LONG),-long $(LONG)) $(if $(PATHS),-paths) $(if $(DEATHS),-deaths -n 3) $(if $(RUNS),-n $(RUNS))
+	  $(if $(LONG),-long $(LONG)) $(if $(PATHS),-paths) $(if $(DEATHS),-deaths -n 3) $(if $(LISTS),-lists) $(if $(RUNS),-n $(RUNS))
 
 # Measures the processor time of one to four gateways that share an address. KEYS='protocol: http' changes their service.
 KEYS ?= legs: 2

@@ -3,6 +3,7 @@ package vip
 import (
 	"errors"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -35,6 +36,38 @@ func TestRenewalIsNoChange(t *testing.T) {
 			}
 			if got := known.onlyRenewed(append(onLoopback, onInterface...)); got != step.isRenewal {
 				return fmt.Errorf("step %d counts as a renewal: %v", i, got)
+			}
+		}
+		return nil
+	})
+}
+
+// Of all routes, only local ones are changes, because they give the host an address.
+func TestOnlyLocalRoutesAreChanges(t *testing.T) {
+	inNamespace(t, func() error {
+		conn, err := netlink.Dial(unix.NETLINK_ROUTE, &netlink.Config{Groups: unix.RTMGRP_IPV4_ROUTE | unix.RTMGRP_IPV4_RULE})
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		if err := errors.Join(conn.SetBPF(onlyLocalRoutes), conn.SetReadDeadline(time.Now().Add(20*time.Second))); err != nil {
+			return err
+		}
+		for _, command := range []string{
+			"route add 192.0.2.1 dev eth0", "route del 192.0.2.1 dev eth0", "route add local 192.0.2.7 dev eth0",
+			"route del local 192.0.2.7 dev eth0", "rule add priority 7 table 7",
+		} {
+			if _, err := ip(strings.Fields(command)...); err != nil {
+				return err
+			}
+		}
+		for _, want := range []netlink.HeaderType{unix.RTM_NEWROUTE, unix.RTM_DELROUTE, unix.RTM_NEWRULE} {
+			got, err := conn.Receive()
+			if err != nil {
+				return err
+			}
+			if got[0].Header.Type != want {
+				return fmt.Errorf("a notification has type %d, want %d", got[0].Header.Type, want)
 			}
 		}
 		return nil

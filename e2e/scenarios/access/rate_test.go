@@ -1,6 +1,7 @@
 package access
 
 import (
+	"fmt"
 	"testing"
 
 	"sttcp/e2e/harness/lab"
@@ -47,4 +48,31 @@ func TestTakeoverIsFree(t *testing.T) {
 	w.Echoes(open)
 	w.Echoes(w.Dial(lab.VIP4, 7))
 	wantReset(w, "the second new connection", ask(w, w.Lab.Host(world.ClientHost), at(lab.VIP4, 7), ""))
+}
+
+// TestExempt checks a rate and a limit of connections where the data plane accepts the client, and where the worker does.
+func TestExempt(t *testing.T) {
+	t.Parallel()
+	w, friend, other := newWorld(t)
+	site := w.NewSite("site")
+	keys := fmt.Sprintf("maxrate_per_client: 2/h\nmaxconn_per_client: 2\nexempt: [%[1]v]\ndeny: [%[1]v]", friend.Addr4())
+	w.MustStart(rig.Config{Services: []rig.Service{
+		echo("plain", 7, keys), echo("tls", 443, keys, site.Termination()), echo("private", 8, keys, fmt.Sprintf("allow: [%v]", other.Addr4())),
+	}})
+	hold := func(from *lab.Host, port int) error {
+		c, err := dial(w, from, at(lab.VIP4, port), world.Patience)
+		if err == nil && port == 443 {
+			err = c.Encrypt(site)
+		}
+		if err != nil {
+			return err
+		}
+		return c.Ask("say hello", "hello")
+	}
+	for service, port := range map[string]int{"plain": 7, "tls": 443} {
+		w.Must(hold(friend, port), hold(friend, port), hold(friend, port), hold(other, port), hold(other, port))
+		wantReset(w, "the third connection to "+service, hold(other, port))
+		waitRefused(w, service, "rate_limited", 1)
+	}
+	wantReset(w, "an exempt client that allow omits", hold(friend, 8))
 }

@@ -288,3 +288,21 @@ func TestStaleServerAfterRenumbering(t *testing.T) {
 	w.WaitStates("s1 stale, s2 up")
 	w.Echoes(w.Dial(leased, 7))
 }
+
+// TestAddressByLocalRoute gives the host an address as Google Cloud's agent does, and takes it away again.
+func TestAddressByLocalRoute(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	g1 := w.Lab.Host("g1")
+	w.Serve(world.TestServer(7))
+	w.MustStart(rig.Config{AtHost: true, Services: []rig.Service{{Name: "svc", Ports: "7"}}})
+	for _, routed := range []netip.Addr{netip.MustParseAddr("10.7.0.7"), netip.MustParseAddr("fd07::7")} {
+		w.Route(routed.String(), "router")
+		w.Must(g1.IP("route add local %v dev eth0 proto 66", routed))
+		waitServedAt(w, "svc", routed)
+		w.Echoes(w.Dial(routed, 7))
+		w.Must(echoFrom(w.Ctx, g1, netip.AddrPortFrom(routed, 7)))
+		w.Must(g1.IP("route del local %v dev eth0 proto 66", routed))
+		waitNotServedAt(w, "svc", routed)
+	}
+}

@@ -495,6 +495,38 @@ func TestNoResetWithoutPlane(t *testing.T) {
 	})
 }
 
+// A new interface is unknown to the data plane, and a top-level service has lost its address with the old one. The host must not answer
+// the packets of open connections with a RST.
+func TestNoResetOnNewInterface(t *testing.T) {
+	t.Parallel()
+	l := newLab(t, true)
+	d := l.open(t, nil)
+	l.echo(t)
+	c := l.client.dial(t, service4)
+	echo(t, c, "hello")
+	services := slices.Collect(maps.Values(d.Services.byID))
+	for i := range services {
+		services[i].Destinations = nil
+	}
+	labtest.Must(t, d.Services.SetServices(services))
+	l.gateway.do(t, func() error {
+		link, err := d.net.LinkByName("eth0")
+		if err != nil {
+			return err
+		}
+		_, err = attach.Detach(d.net, d.pins, link.Attrs().Index)
+		return errors.Join(err, d.objs.Interfaces.Delete(uint32(link.Attrs().Index)))
+	})
+	_, err := fmt.Fprintln(c, "again")
+	labtest.Must(t, err)
+	labtest.WaitFor(t, func() bool { return retransmitted(t, c) > 0 })
+	l.gateway.do(t, func() error {
+		_, err := d.Network.Attach(l.interfaces(t))
+		return err
+	})
+	expectLine(t, c, "again")
+}
+
 // A client and a server can be programs on the gateway's host.
 func TestOwnHost(t *testing.T) {
 	t.Parallel()

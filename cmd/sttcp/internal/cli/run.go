@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"runtime/debug"
 
 	"github.com/spf13/cobra"
 
@@ -70,6 +71,7 @@ func (a *app) runNode(ctx context.Context, source *configInput) (err error) {
 	case err != nil:
 		return err
 	}
+	debug.FreeOSMemory() // reading large lists leaves several times their size as garbage
 	log := node.NewLogger(cfg.Log, lines)
 	o.ConnLog = lines.ForClients(log)
 	o.Log = slog.New(slog.NewMultiHandler(log.Handler(), o.Events.Handler()))

@@ -14,7 +14,10 @@ import (
 )
 
 // slowPlane keeps a processor busy for 10 ms in each call. Its first calls leave interfaces for the next.
-type slowPlane struct{ calls, batches int }
+type slowPlane struct {
+	calls, batches int
+	missing []string
+}
 
 func (p *slowPlane) PrepareHost() ([]string, error) {
 	for busy := time.Duration(0); busy < 10*time.Millisecond; {
@@ -23,7 +26,7 @@ func (p *slowPlane) PrepareHost() ([]string, error) {
 	if p.calls++; p.calls < p.batches {
 		return nil, datapath.ErrMoreInterfaces
 	}
-	return nil, nil
+	return p.missing, nil
 }
 
 func (*slowPlane) FollowHost(*configs.VirtualIP) error { return nil }
@@ -53,6 +56,23 @@ func TestRestoreRests(t *testing.T) {
 	if restoreForASecond(t, plane, 1000); plane.calls < 1 || plane.calls > 4 {
 		t.Errorf("1000 changes have caused %d rounds", plane.calls)
 	}
+}
+
+// However often an interface is created again, it gets the data plane at once. Only the log is limited.
+func TestRestoreNeverBacksOff(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		plane := &slowPlane{missing: []string{"data plane on eth0"}}
+		a := &Addresses{log: slog.New(slog.NewTextHandler(&log, nil)), changed: make(chan string, 1)}
+		a.followed.Store(&configs.Config{})
+		a.addressFuncs.Sweep = time.Millisecond // the longest rest
+		stop := a.StartRestoring(plane, plane)
+		time.Sleep(3 * firstWarnings * time.Millisecond)
+		stop()
+		if lines := strings.Count(log.String(), "\n"); plane.calls <= firstWarnings || lines != firstWarnings {
+			t.Errorf("%d rounds have logged %d lines", plane.calls, lines)
+		}
+	})
 }
 
 func TestRestoreAttachesAllInterfaces(t *testing.T) {

@@ -15,21 +15,28 @@ import (
 const hostVirtualIP = "host"
 
 // convertHostServices appends a virtual IP with the top-level services and the host's addresses, except those that belong to another
-// virtual IP.
-func (e *errorCollector) convertHostServices(c *Config, host HostChecks) {
+// virtual IP. It returns all of the host's addresses.
+func (e *errorCollector) convertHostServices(c *Config, host HostChecks) (all []VIPAddress) {
 	if len(c.HostServices) == 0 {
-		return
+		return nil
 	}
 	v := VirtualIP{Name: hostVirtualIP, IsHost: true, Services: c.HostServices}
 	if host.Addresses != nil {
-		all, err := host.Addresses()
-		if err != nil {
+		var err error
+		if all, err = host.Addresses(); err != nil {
 			e.at("services", "%v", err)
 		}
-		v.Addresses = c.withoutVirtual(all)
+		v.Addresses = slices.DeleteFunc(c.withoutVirtual(all), v.isOptional)
 	}
 	c.HostServices = nil
 	c.VirtualIPs = append(c.VirtualIPs, v)
+	return all
+}
+
+// isOptional reports whether the host has an address only by a local route, and no `listen` names it. Other programs add such routes for
+// their own use, so such an address never makes a file invalid: the services take it only where FollowHost finds no conflict.
+func (v *VirtualIP) isOptional(a VIPAddress) bool {
+	return a.Interface == "" && !slices.ContainsFunc(v.Services, func(s Service) bool { return s.Listen == a.Address })
 }
 
 func (c *Config) withoutVirtual(all []VIPAddress) []VIPAddress {
@@ -58,20 +65,28 @@ func (c *Config) WithHost(v *VirtualIP) *Config {
 }
 
 // FollowHost returns the configuration for a host that now has the addresses in present, or c itself if they have not changed. c must
-// have top-level services. It fails if the data plane has no room for these addresses.
+// have top-level services. If the data plane has no room for these addresses, it leaves out the optional ones, or else it fails.
 func (c *Config) FollowHost(present []VIPAddress, host HostChecks) (*Config, error) {
 	was := c.Host()
 	now := *was
 	now.Addresses = c.withoutVirtual(present)
+	if !c.WithHost(&now).hasRoomForAddresses() {
+		now.Addresses = slices.DeleteFunc(now.Addresses, was.isOptional)
+	}
 	if slices.Equal(now.Addresses, was.Addresses) {
 		return c, nil
 	}
 	next := c.WithHost(&now)
 	next.leaveToHost(was.Addresses, host)
-	if d := next.demand(); d.addresses > MaxAddresses || d.serviceBlocks > MaxPortBlocks {
+	if !next.hasRoomForAddresses() {
 		return nil, fmt.Errorf("the host has %d addresses, which is too many for the top-level services; give them a virtual IP", len(now.Addresses))
 	}
 	return next, nil
+}
+
+func (c *Config) hasRoomForAddresses() bool {
+	d := c.demand()
+	return d.addresses <= MaxAddresses && d.serviceBlocks <= MaxPortBlocks
 }
 
 // leaveToHost sets LeftToHost. Where a check would refuse the file, a running gateway leaves out only that address, because its clients

@@ -125,3 +125,34 @@ func TestFollowHostWithTooManyAddresses(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 }
+
+// Other programs have their own uses for local routes, so a conflict at such an address only keeps the service away from it.
+func TestLocalRoutesNeverRefuseAFile(t *testing.T) {
+	withRoutes := func(count int) HostChecks {
+		present := []VIPAddress{{addr("10.9.0.1"), "eth0"}}
+		for a := addr("10.20.0.1"); len(present) <= count; a = a.Next() {
+			present = append(present, VIPAddress{Address: a})
+		}
+		return HostChecks{Interfaces: true, Addresses: func() ([]VIPAddress, error) { return present, nil }}
+	}
+	const service = "ports: [7], legs: 1, servers: [{name: s, address: 10.9.0.12}]"
+	routedThere := "virtual_ips: [{name: front, addresses: [{address: 10.8.0.1, interface: lo}], " +
+		"services: [{name: web, listen: 10.20.0.1, " + service + "}]}]"
+	for _, c := range []struct {
+		text   string
+		routes int
+		want   string
+	}{
+		{atHost(service), 2, "[10.9.0.1 10.20.0.1 10.20.0.2]"},
+		{atHost(service), MaxAddresses, "[10.9.0.1]"},
+		{atHost("listen: 10.20.0.7, " + service), MaxAddresses, "[10.20.0.7]"},
+		{atHost("ports: [7], legs: 1, servers: [{name: s, address: 10.20.0.1}]"), 2, "[10.9.0.1 10.20.0.2]"},
+		{atHost(service) + routedThere, 2, "[10.9.0.1 10.20.0.2]"},
+	} {
+		cfg, err := Parse("f.yaml", []byte(c.text), withRoutes(c.routes))
+		if err != nil {
+			t.Fatalf("%v\nin\n%s", err, c.text)
+		}
+		equal(t, c.text, fmt.Sprint(cfg.Service("app").Destinations(cfg.Host())), c.want)
+	}
+}

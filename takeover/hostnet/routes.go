@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"net/netip"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
@@ -54,14 +55,13 @@ func HasRoute(filter RouteFilter, matches func(netlink.Route) bool) (hasRoute bo
 	return hasRoute, err
 }
 
-// RoutedAddrs returns the addresses that the host has only by a route of type `local`, as Google Cloud's agent adds for a load balancer.
-// It leaves out routes to whole networks.
-func RoutedAddrs() (all []netlink.Addr, err error) {
+// RoutedAddrs returns the addresses that the host has by a route of type `local`, as Google Cloud's agent adds for a load balancer.
+// It leaves out routes to whole networks, and loopback and link-local addresses.
+func RoutedAddrs() (all []netip.Addr, err error) {
 	err = VisitRoutes(RouteFilter{Table: unix.RT_TABLE_LOCAL}, func(r netlink.Route) bool {
-		if r.Type == unix.RTN_LOCAL && r.Protocol != unix.RTPROT_KERNEL && r.Dst != nil {
-			if ones, bits := r.Dst.Mask.Size(); ones == bits {
-				all = append(all, netlink.Addr{IPNet: r.Dst, LinkIndex: r.LinkIndex})
-			}
+		to, _ := netip.ParsePrefix(r.Dst.String())
+		if r.Type == unix.RTN_LOCAL && r.Protocol != unix.RTPROT_KERNEL && to.IsSingleIP() && to.Addr().IsGlobalUnicast() {
+			all = append(all, to.Addr())
 		}
 		return true
 	})

@@ -62,23 +62,24 @@ func SharedOf(v *configs.VirtualIP) (all []Addr) {
 	return all
 }
 
-// OfHost returns the addresses that this host has from its own network configuration, in the kernel's order, and then those of its local
-// routes. It leaves out loopback and link-local addresses, tentative ones, and the temporary addresses of RFC 8981, which are for outgoing
-// connections.
+// OfHost returns the addresses that this host has from its own network configuration, in the kernel's order. Those of its local routes
+// follow, without an interface. It leaves out loopback and link-local addresses, tentative ones, and the temporary addresses of RFC 8981,
+// which are for outgoing connections.
 func OfHost() (all []configs.VIPAddress, err error) {
 	present, err := list(unix.AF_UNSPEC)
-	routed, routesErr := hostnet.RoutedAddrs()
-	for _, a := range routed {
-		ip, _ := netip.AddrFromSlice(a.IP)
-		present = append(present, hostAddr{ip: ip.Unmap(), index: a.LinkIndex})
-	}
+	isListed := map[netip.Addr]bool{}
 	for _, a := range present {
-		isListed := slices.ContainsFunc(all, func(x configs.VIPAddress) bool { return x.Address == a.ip })
-		if a.protocol == Protocol || a.isTemporary || a.isTentative || !a.ip.IsGlobalUnicast() || isListed {
+		if a.protocol == Protocol || a.isTemporary || a.isTentative || !a.ip.IsGlobalUnicast() || isListed[a.ip] {
 			continue
 		}
 		if name := nameOf(a.index); name != "" {
-			all = append(all, configs.VIPAddress{Address: a.ip, Interface: name})
+			all, isListed[a.ip] = append(all, configs.VIPAddress{Address: a.ip, Interface: name}), true
+		}
+	}
+	routed, routesErr := hostnet.RoutedAddrs()
+	for _, a := range routed {
+		if !isListed[a] {
+			all, isListed[a] = append(all, configs.VIPAddress{Address: a}), true
 		}
 	}
 	return all, cmp.Or(err, routesErr)

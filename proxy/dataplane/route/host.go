@@ -17,8 +17,8 @@ import (
 // a larger main table, and for routes in other tables, the gateway sees the MTU of a route to clients only if it is set by `mtu lock`.
 const maxRoutes = 10000
 
-// readForPlane sets t.ForPlane. addrs are the addresses of this host.
-func (t *Table) readForPlane(addrs []netlink.Addr) error {
+// readForPlane sets t.ForPlane. addrs are the addresses of this host. Only top-level services use the addresses of local routes.
+func (t *Table) readForPlane(addrs []netlink.Addr, hasHostServices bool) (err error) {
 	t.ForPlane = map[netip.Prefix]datapath.Route{}
 	families := []int{netlink.FAMILY_V4}
 	hasIPv6 := slices.ContainsFunc(addrs, func(a netlink.Addr) bool { return a.IP.To4() == nil })
@@ -32,11 +32,17 @@ func (t *Table) readForPlane(addrs []netlink.Addr) error {
 		}
 		maps.Copy(t.ForPlane, narrowRoutes(all))
 	}
-	for _, a := range addrs {
-		own := prefixOf(a.IPNet).Addr()
-		t.ForPlane[netip.PrefixFrom(own, own.BitLen())] = datapath.Route{IsLocal: true}
+	var own []netip.Addr
+	if hasHostServices {
+		own, err = hostnet.RoutedAddrs()
 	}
-	return nil
+	for _, a := range addrs {
+		own = append(own, prefixOf(a.IPNet).Addr())
+	}
+	for _, a := range own {
+		t.ForPlane[netip.PrefixFrom(a, a.BitLen())] = datapath.Route{IsLocal: true}
+	}
+	return err
 }
 
 // routeMTUs returns the destinations in the main routing table, each with the MTU of its preferred route, or 0. It returns none if there

@@ -58,8 +58,7 @@ func Read(cfg *configs.Config, prev *Table) (*Table, error) {
 	defer kernel.Close()
 	all, linksErr := hostnet.Links(kernel)
 	addrs, addrsErr := hostnet.Addrs()
-	routed, routedErr := hostnet.RoutedAddrs()
-	if err := errors.Join(linksErr, addrsErr, routedErr); err != nil {
+	if err := errors.Join(linksErr, addrsErr); err != nil {
 		return nil, err
 	}
 	t := &Table{routes: map[netip.Addr]route{}, networks: map[string][]netip.Prefix{}, clustered: cfg.Cluster != nil}
@@ -70,7 +69,7 @@ func Read(cfg *configs.Config, prev *Table) (*Table, error) {
 		}
 	}
 	t.sortInterfaces(cfg, all)
-	if err := t.readForPlane(slices.Concat(addrs, routed)); err != nil {
+	if err := t.readForPlane(addrs, cfg.Host() != nil); err != nil {
 		return nil, err
 	}
 	return t, nil

@@ -31,12 +31,12 @@ func (ci *checkInput) addresses() []vip.Addr {
 	return all
 }
 
-// hostAddresses returns the host's own addresses at which a service accepts clients.
+// hostAddresses returns the addresses of the host's interfaces at which a service accepts clients.
 func (ci *checkInput) hostAddresses() (all []vip.Addr) {
 	for _, v := range ci.config().VirtualIPs {
 		for _, a := range v.Addresses {
 			servesIt := func(s configs.Service) bool { return slices.Contains(s.Destinations(&v), a.Address) }
-			if v.IsHost && slices.ContainsFunc(v.Services, servesIt) {
+			if v.IsHost && a.Interface != "" && slices.ContainsFunc(v.Services, servesIt) {
 				all = append(all, vip.Addr(a))
 			}
 		}

@@ -146,6 +146,7 @@ var notExported = map[string]bool{
 	"Server.Reason": true, "Service.Unprotected": true, "Service.Unverified": true, "Service.Help": true, "Counters.Services": true,
 	"Server.HostName": true, "Service.UnprotectedConnections": true, "VirtualIP.LessEligible": true, "Node.Namesake": true,
 	"Counters.Waits":            true,
+	"Counters.Refused":          true, // Service.Refused has it
 	"Node.Certificates":         true,
 	"Node.Link":                 true,
 	"VirtualIP.WithoutMajority": true,

@@ -16,7 +16,7 @@ import (
 // slowPlane keeps a processor busy for 10 ms in each call. Its first calls leave interfaces for the next.
 type slowPlane struct {
 	calls, batches int
-	missing []string
+	missing        []string
 }
 
 func (p *slowPlane) PrepareHost() ([]string, error) {

@@ -2,6 +2,7 @@ package configs
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"net"
 	"net/netip"
@@ -21,7 +22,8 @@ type AddressList struct {
 
 // NewAddressLists returns the union of prefixes without host bits, as a list for each IP version that occurs. It reorders them.
 func NewAddressLists(all []netip.Prefix) (lists []*AddressList) {
-	slices.SortFunc(all, netip.Prefix.Compare) // a prefix comes before those that it contains
+	// A prefix comes before those that it contains. Prefix.Compare has the same order, but takes twice as long.
+	slices.SortFunc(all, func(a, b netip.Prefix) int { return cmp.Or(a.Addr().Compare(b.Addr()), a.Bits()-b.Bits()) })
 	var previous netip.Prefix
 	for _, p := range all {
 		if previous.Overlaps(p) {

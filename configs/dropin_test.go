@@ -2,7 +2,7 @@ package configs
 
 import (
 	"bytes"
-	"encoding/json"
+	"encoding/gob"
 	"errors"
 	"fmt"
 	"os"
@@ -169,10 +169,9 @@ func TestDropInsDoNotChangeTheHash(t *testing.T) {
 // TestFileKeepsItsDropIns checks what a rollback needs: the File of the running daemon does not depend on the disk.
 func TestFileKeepsItsDropIns(t *testing.T) {
 	writeFiles(t, "", dropIns{"a.yaml": onHost(webService)})
-	encoded, err := json.Marshal(readFiles(t))
-	labtest.Must(t, errors.Join(err, os.RemoveAll("sttcp.d")))
+	var encoded bytes.Buffer
 	var restored File
-	labtest.Must(t, json.Unmarshal(encoded, &restored))
+	labtest.Must(t, errors.Join(gob.NewEncoder(&encoded).Encode(readFiles(t)), os.RemoveAll("sttcp.d"), gob.NewDecoder(&encoded).Decode(&restored)))
 	if cfg, err := restored.Parse("sttcp.yaml", HostChecks{}); err != nil || cfg.Service("web") == nil {
 		t.Errorf("the service is missing: %v", err)
 	}

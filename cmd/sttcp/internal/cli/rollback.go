@@ -2,7 +2,7 @@ package cli
 
 import (
 	"bufio"
-	"encoding/json"
+	"encoding/gob"
 	"errors"
 	"fmt"
 	"io"
@@ -17,7 +17,7 @@ import (
 
 // rollbackFiles holds a daemon's program and configuration as open files, which the daemon passes to its successor. If the successor cannot
 // start, it executes the old program with the old configuration. A failed reload therefore changes nothing, even if both files have been
-// removed from the disk. The configuration is a line of JSON, and the successor's own configuration follows it.
+// removed from the disk. The successor's own configuration follows the old one. Both are gobs, because JSON is too slow for large lists.
 type rollbackFiles struct{ program, configuration *os.File }
 
 // The daemons pass descriptors in the environment.
@@ -33,7 +33,7 @@ func newRollbackFiles(content *configs.File, checked []byte) (*rollbackFiles, er
 		return nil, fmt.Errorf("keep the running configuration: %w", err)
 	}
 	f := &rollbackFiles{configuration: os.NewFile(uintptr(fd), "configuration")}
-	if err = json.NewEncoder(f.configuration).Encode(content); err == nil {
+	if err = gob.NewEncoder(f.configuration).Encode(content); err == nil {
 		_, err = f.configuration.Write(checked)
 	}
 	if err == nil {
@@ -62,8 +62,8 @@ func inheritFallback() (f *rollbackFiles, refusal string) {
 
 // checked returns the configuration that the check before the reload has accepted, or nil if the previous daemon has not passed it on.
 func (f *rollbackFiles) checked() (content *configs.File) {
-	lines := bufio.NewReader(io.NewSectionReader(f.configuration, 0, math.MaxInt64))
-	if _, err := lines.ReadBytes('\n'); err != nil || json.NewDecoder(lines).Decode(&content) != nil {
+	both := bufio.NewReader(io.NewSectionReader(f.configuration, 0, math.MaxInt64))
+	if gob.NewDecoder(both).Decode(nil) != nil || gob.NewDecoder(both).Decode(&content) != nil {
 		return nil
 	}
 	return content
@@ -87,7 +87,7 @@ func (f *rollbackFiles) exec(cause error, args []string, flush func()) error {
 func (f *rollbackFiles) resume() (content *configs.File, err error) {
 	defer f.close()
 	_ = os.WriteFile("/proc/self/comm", []byte(filepath.Base(os.Args[0])), 0) // the kernel named the process after the descriptor
-	if err := json.NewDecoder(io.NewSectionReader(f.configuration, 0, math.MaxInt64)).Decode(&content); err != nil {
+	if err := gob.NewDecoder(io.NewSectionReader(f.configuration, 0, math.MaxInt64)).Decode(&content); err != nil {
 		return nil, fmt.Errorf("read the previous daemon's configuration: %w", err)
 	}
 	return content, nil

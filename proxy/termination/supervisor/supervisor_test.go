@@ -15,6 +15,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/cilium/ebpf"
+	"github.com/cilium/ebpf/asm"
 	"golang.org/x/sys/unix"
 	"google.golang.org/protobuf/encoding/protowire"
 
@@ -144,6 +146,13 @@ func (f *fixture) start(legs uint32) *Supervisor {
 	f.Must(tickets.Truncate(1 << 20))
 	loads, err := os.Open(tickets.Name())
 	f.Must(err)
+	judge, err := ebpf.NewProgram(&ebpf.ProgramSpec{
+		Type: ebpf.SocketFilter, Instructions: asm.Instructions{asm.Mov.Imm(asm.R0, int32(conn.AccessGranted)), asm.Return()},
+	})
+	f.Must(err)
+	defer judge.Close()
+	judgeFD, err := unix.FcntlInt(uintptr(judge.FD()), unix.F_DUPFD_CLOEXEC, 0)
+	f.Must(err)
 	raw, err := f.listener.SyscallConn()
 	f.Must(err)
 	var fd int
@@ -151,7 +160,7 @@ func (f *fixture) start(legs uint32) *Supervisor {
 	f.Must(err)
 	s := New(f.cfg)
 	s.Update("one", func(to *control.Service) { to.Legs = legs })
-	s.Start([]*os.File{tickets, loads, os.NewFile(uintptr(fd), "listener")})
+	s.Start([]*os.File{tickets, loads, os.NewFile(uintptr(judgeFD), "judge"), os.NewFile(uintptr(fd), "listener")})
 	f.Cleanup(s.Detach)
 	s.AwaitReady(f.Ctx)
 	f.Must(f.Ctx.Err())

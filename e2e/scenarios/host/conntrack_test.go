@@ -4,6 +4,9 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
+	"strconv"
+	"strings"
 	"testing"
 
 	"github.com/ti-mo/conntrack"
@@ -34,10 +37,12 @@ func TestFullConntrackTable(t *testing.T) {
 		return err
 	}))
 	defer table.Close()
-	stats, err := table.StatsGlobal()
+	text, err := os.ReadFile("/proc/sys/net/netfilter/nf_conntrack_max") // StatsGlobal never returns, like Get
 	w.Must(err)
-	if stats.MaxEntries > 1<<18 { // the limit belongs to the whole kernel, so the test cannot lower it
-		t.Skipf("this machine's table has room for %d connections", stats.MaxEntries)
+	limit, err := strconv.Atoi(strings.TrimSpace(string(text)))
+	w.Must(err)
+	if limit > 1<<18 { // the limit belongs to the whole kernel, so the test cannot lower it
+		t.Skipf("this machine's table has room for %d connections", limit)
 	}
 	const kept = conntrack.StatusAssured | conntrack.StatusConfirmed | conntrack.StatusSeenReply // the kernel evicts other entries
 	next := netip.MustParseAddr("100.64.0.0")

@@ -39,11 +39,9 @@ var timedMaps = []timedMap{
 // The time passes in one jump. A daemon notices the jump when a packet or a timer makes it read a connection again. A request
 // that is in flight during the jump seems to have waited all that time, so the gateway may drop a server for it.
 func (s *Scene) Age(ctx context.Context, by time.Duration) error {
-	// All maps are opened first, so that the gateways age at almost the same moment. A record that one gateway sends to another
-	// in between would age twice, or not at all.
-	var tables []*timedTable
-	for _, g := range s.Gateways {
-		for _, m := range timedMaps {
+	for _, m := range timedMaps {
+		var tables []*timedTable
+		for _, g := range s.Gateways {
 			table, err := m.open(ctx, g)
 			if err != nil {
 				return fmt.Errorf("age %s of %s: %w", m.name, g.Host.Name, err)
@@ -51,11 +49,30 @@ func (s *Scene) Age(ctx context.Context, by time.Duration) error {
 			defer table.close()
 			tables = append(tables, table)
 		}
-	}
-	for _, table := range tables {
-		table.age(by)
+		for i, exists := 0, true; exists; i++ {
+			exists = ageValue(tables, i, by)
+		}
 	}
 	return nil
+}
+
+// ageValue ages value i of each table that has one, and reports whether any has. It keeps the values locked until all have aged, because
+// a record that one gateway sends to another in between would age twice.
+func ageValue(tables []*timedTable, i int, by time.Duration) (exists bool) {
+	for _, t := range tables {
+		if (i+1)*t.value.Size > len(t.memory) {
+			continue
+		}
+		exists = true
+		value := t.memory[i*t.value.Size:]
+		defer t.lock(value)()
+		for _, field := range t.times {
+			if at := field.Get(value); at != 0 { // 0 means that the time is not set
+				field.Set(value, at-uint64(by.Milliseconds())) // a time before the boot becomes negative
+			}
+		}
+	}
+	return exists
 }
 
 // timedTable is the memory of a timedMap.
@@ -102,18 +119,6 @@ func shapeIn(m *ebpf.Map, name string) (*ctypes.Type, error) {
 }
 
 func (t *timedTable) close() { _ = unix.Munmap(t.memory) } // cannot fail
-
-func (t *timedTable) age(by time.Duration) {
-	for value := range slices.Chunk(t.memory, t.value.Size) {
-		unlock := t.lock(value)
-		for _, field := range t.times {
-			if at := field.Get(value); at != 0 { // 0 means that the time is not set
-				field.Set(value, at-uint64(by.Milliseconds())) // a time before the boot becomes negative
-			}
-		}
-		unlock()
-	}
-}
 
 // lock locks a connection's entry in the same way as the daemon does. The globals have no lock.
 func (t *timedTable) lock(value []byte) (unlock func()) {

@@ -9,6 +9,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"reflect"
 
 	"golang.org/x/sys/unix"
 
@@ -63,7 +64,7 @@ func inheritFallback() (f *rollbackFiles, refusal string) {
 // checked returns the configuration that the check before the reload has accepted, or nil if the previous daemon has not passed it on.
 func (f *rollbackFiles) checked() (content *configs.File) {
 	both := bufio.NewReader(io.NewSectionReader(f.configuration, 0, math.MaxInt64))
-	if gob.NewDecoder(both).Decode(nil) != nil || gob.NewDecoder(both).Decode(&content) != nil {
+	if gob.NewDecoder(both).DecodeValue(reflect.Value{}) != nil || gob.NewDecoder(both).Decode(&content) != nil { // the zero Value skips the old one
 		return nil
 	}
 	return content

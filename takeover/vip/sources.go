@@ -69,7 +69,8 @@ func OfHost() (all []configs.VIPAddress, err error) {
 	present, err := list(unix.AF_UNSPEC)
 	isListed := map[netip.Addr]bool{}
 	for _, a := range present {
-		if a.protocol == Protocol || a.isTemporary || a.isTentative || !a.ip.IsGlobalUnicast() || isListed[a.ip] {
+		acceptsClients := a.ip.IsGlobalUnicast() && !a.isTemporary && !a.isTentative
+		if a.protocol == Protocol || !acceptsClients || isListed[a.ip] {
 			continue
 		}
 		if name := nameOf(a.index); name != "" {

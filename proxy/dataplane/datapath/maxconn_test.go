@@ -55,14 +55,19 @@ func (f *balanceFixture) wantRefused(t *testing.T, pending <-chan net.Conn, reas
 	}
 }
 
-func TestQueue(t *testing.T) {
-	t.Parallel()
-	f := newBalanceFixture(t)
+// newQueueFixture returns a fixture whose daemon serves the queues. run runs a subtest, and waits until its clients are gone.
+func newQueueFixture(t *testing.T) (f *balanceFixture, run func(name string, test func(t *testing.T))) {
+	f = newBalanceFixture(t)
 	f.handle(t, f.plane, quietHandler{newRecorder()})
-	run := func(name string, test func(t *testing.T)) {
+	return f, func(name string, test func(t *testing.T)) {
 		t.Run(name, test)
 		labtest.WaitFor(t, func() bool { return f.established() == 0 && !f.plane.EventReader.hasQueues() })
 	}
+}
+
+func TestQueue(t *testing.T) {
+	t.Parallel()
+	f, run := newQueueFixture(t)
 	const syns = "tcp flags syn / syn,ack"
 	for name, limited := range map[string]struct {
 		service Service

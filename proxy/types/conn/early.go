@@ -25,8 +25,10 @@ func (s DeferredSegment) Next() uint32 { return s.End() + uint32(Flag(s.FIN)) }
 func (event *RawEvent) Early(s *RawSegment, payload []byte) DeferredSegment {
 	isLastPart := event.Offset+event.Len == s.Len
 	e := DeferredSegment{
-		ID:  event.ID(),
-		Seq: s.Seq + event.Offset, Data: event.Payload(payload), FIN: isLastPart && s.Flags&tcpFIN != 0,
+		ID:     event.ID(),
+		Seq:    s.Seq + event.Offset,
+		Data:   event.Payload(payload),
+		FIN:    isLastPart && s.Flags&tcpFIN != 0,
 		Origin: Origin(event.Why),
 		Header: TCPHeader{
 			Ack: s.Ack, Window: s.Window, Urgent: uint16(max(0, int(event.Urgent)-int(event.Offset))),

@@ -30,13 +30,15 @@ type Tap struct {
 // Tap decodes an event of the kind EventTap from the parts that follow it. The result refers to payload.
 func (event *RawEvent) Tap(t *RawTap, payload []byte) Tap {
 	return Tap{
-		ID:         event.ID(),
-		Service:    event.Service,
-		Kind:       t.Kind,
-		Server:     t.Server,
-		SlowBackup: OptionalServer(t.SlowBackup),
-		Time:       time.Duration(t.Time),
-		Seq:        t.Seq + event.Offset, Data: event.Payload(payload), FIN: t.Flags&tcpFIN != 0,
+		ID:           event.ID(),
+		Service:      event.Service,
+		Kind:         t.Kind,
+		Server:       t.Server,
+		SlowBackup:   OptionalServer(t.SlowBackup),
+		Time:         time.Duration(t.Time),
+		Seq:          t.Seq + event.Offset,
+		Data:         event.Payload(payload),
+		FIN:          t.Flags&tcpFIN != 0,
 		Skipped:      t.Skipped,
 		Digest:       Digest{At: t.DigestEnd, Sum: t.Digest},
 		Urgent:       t.Flags&tcpURG != 0,

@@ -1,7 +1,7 @@
 // Package codec serializes the state of protocol parsers. A single "transcode" function lists the fields for both encoding
 // and decoding, so the two cannot disagree.
 //
-// Fields are identified by position, so each change needs a new version of the encoding.
+// Fields are identified by position, so each change needs a new version of the encoding. Decode ignores bytes after the last field.
 package codec
 
 import (
@@ -94,6 +94,15 @@ func (c *Codec) Bytes(slices ...*[]byte) {
 			c.data = c.data[size:]
 		}
 	}
+}
+
+// Rest transcodes all bytes after the last field. It reads nil if there are none.
+func (c *Codec) Rest(rest *[]byte) {
+	if !c.reads {
+		c.data = append(c.data, *rest...)
+		return
+	}
+	*rest, c.data = append([]byte(nil), c.data...), nil
 }
 
 // String transcodes a string.

@@ -36,6 +36,8 @@ type checkpointState struct {
 
 	failedServers resume.FailedServers
 	balancedOn    uint32 // the service's PoolHash when the connection was last balanced; 0: a server has returned since
+
+	layouts []byte // see session.Session.MarshalLayouts; may be empty
 }
 
 func (s *checkpointState) transcode(c *codec.Codec) {
@@ -54,12 +56,14 @@ func (s *checkpointState) transcode(c *codec.Codec) {
 	c.Int(&s.joins, &s.failedServers.Count)
 	codec.Number(c, &s.failedServers.At, math.MaxUint32)
 	codec.Number(c, &s.balancedOn, math.MaxUint32)
+	c.Rest(&s.layouts)
 }
 
-func (c *trackedConn) checkpoint() Checkpoint {
+// checkpoint returns the connection's checkpoint. layouts is the result of MarshalLayouts, or nil to omit them.
+func (c *trackedConn) checkpoint(layouts []byte) Checkpoint {
 	e := checkpointState{
 		session: c.conn.Session.Marshal(), streams: c.conn.Streams, held: c.conn.Held, reason: c.failure,
-		isTrial: c.isTrial, joins: c.conn.Joins, failedServers: c.requests.FailedServers,
+		isTrial: c.isTrial, joins: c.conn.Joins, failedServers: c.requests.FailedServers, layouts: layouts,
 	}
 	if !c.choice.MustRebalance {
 		e.balancedOn = c.service.PoolHash()
@@ -83,6 +87,9 @@ func (c *trackedConn) restore(state []byte) error {
 	defer clear(e.session)
 	restored, err := session.Unmarshal(c.service.Session, e.session)
 	if err != nil {
+		return err
+	}
+	if err := restored.UnmarshalLayouts(e.layouts); err != nil {
 		return err
 	}
 	c.conn.Session = restored

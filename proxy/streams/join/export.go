@@ -16,7 +16,7 @@ func (j *Joiner) Export(serviceShard conn.ServiceShard, yield func(Checkpoint)) 
 		var checkpoint Checkpoint
 		j.mu.Lock()
 		if !c.conn.IsRemoved() {
-			checkpoint = c.checkpoint()
+			checkpoint = c.checkpoint(c.conn.Session.MarshalLayouts())
 		}
 		j.mu.Unlock()
 		if checkpoint.State != nil {
@@ -70,6 +70,9 @@ func (j *Joiner) Import(id conn.ID, serviceID uint16, checkpoint Checkpoint) err
 // connections are skipped, because their checkpoints would be outdated at once. Changed stops after maxCount checkpoints or
 // maxBytes, and resumes from there in the next call. It also returns an empty checkpoint for each exported connection that has
 // ended.
+//
+// These checkpoints omit the layouts of chunked responses. A layout grows with each chunk, and is of no use after a takeover, which
+// loses the digests.
 func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
 	j.mu.Lock()
 	defer j.mu.Unlock()
@@ -82,7 +85,7 @@ func (j *Joiner) Changed(maxCount, maxBytes int) (checkpoints []Checkpoint) {
 			c.change = resting
 			return false
 		default:
-			checkpoint := c.checkpoint()
+			checkpoint := c.checkpoint(nil)
 			checkpoints = append(checkpoints, checkpoint)
 			maxCount--
 			maxBytes -= len(checkpoint.State)

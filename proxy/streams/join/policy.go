@@ -136,7 +136,7 @@ func (p *movePolicy) Need(st *conn.StreamState) pool.LegChange {
 	use := s.StateOf(leg.Server)
 	isManual := s.Task.Kind == state.Move
 	hasClosed := st.Phase == conn.PhaseParked && (leg.Ended || p.conn.Parking.WasDown)
-	hasFailed := use.IsFailing() || p.conn.Parking.Cause == follow.Exited
+	hasFailed := use.IsFailing() || use == conn.ServerOut || p.conn.Parking.Cause == follow.Exited
 
 	switch {
 	case st.BackupLeg().Up: // a second leg remains from before a reload, and will be dropped

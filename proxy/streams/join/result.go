@@ -32,7 +32,7 @@ var Reasons = map[FailureReason]string{
 	NoPath:               "the connection's addresses or its MSS are incompatible with the path to the server",
 	ServerEnded:          "the server closed the new leg",
 	ResponseDiffers:      "the server answered a replayed request differently",
-	TooSlow:              "the server did not catch up with a response without Content-Length, which may be a live feed",
+	TooSlow:              "the server did not catch up with a response without Content-Length, ETag or Last-Modified, which may be a live feed",
 	NoBoundary:           "the connection never paused between two requests",
 	Interrupted:          "the session or the gateway changed during the join",
 	FirstResponseDiffers: "the first response of the new leg differed",

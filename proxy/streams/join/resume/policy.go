@@ -92,7 +92,7 @@ func (p *Policy) mustDetach(st *conn.StreamState) bool {
 		return false
 	case st.Phase == conn.PhaseDetached, st.Phase == conn.PhaseParked && (leg.Ended || p.conn.Parking.WasDown):
 		return true
-	case use == conn.ServerOut: // the data plane resets the connection
+	case use == conn.ServerOut: // the data plane resets the leg
 		return false
 	case use == conn.ServerDrained: // keep the leg, and so the drain open, unless another server can take the connection
 		return p.choice.HasSuitableCandidate(st)
@@ -105,9 +105,13 @@ func (p *Policy) mustDetach(st *conn.StreamState) bool {
 }
 
 // serversForRepeat returns the servers that may retry the open requests. The server that just closed the connection is used
-// only if there is no other.
+// only if there is no other, and so is the drained source of a bridge.
 func (p *Policy) serversForRepeat(st *conn.StreamState) []*pool.Server {
 	others, own := p.choice.Candidates(st), p.service.Member(st.PrimaryLeg().Server)
+	source := p.requests.source
+	if source.exists && p.service.StateOf(source.server) == conn.ServerDrained && (len(others) == 0 || source.isOnlyHope) {
+		return []*pool.Server{p.service.Member(source.server)}
+	}
 	hasClosed := st.Phase == conn.PhaseParked && st.PrimaryLeg().Ended
 	if len(others) == 0 && hasClosed && p.choice.MayUse(own) {
 		return []*pool.Server{own}

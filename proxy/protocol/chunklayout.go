@@ -1,0 +1,119 @@
+package protocol
+
+import (
+	"bytes"
+	"encoding/binary"
+	"math/bits"
+	"unsafe"
+
+	"sttcp/proxy/protocol/codec"
+)
+
+// ChunkLayout records where a server has cut a chunked body (RFC 9112, 7.1), so that a Rechunker can produce the same bytes again
+// from the body's data. A chunk usually takes two or three bytes. The zero value is ready for the beginning of a body.
+type ChunkLayout struct {
+	// entries has a varint for each complete size line. If it is even, it is twice the chunk's size, and the line has the current
+	// style. If it is odd, the line itself follows, and sets the style; the varint is then twice the line's length, plus one.
+	entries []byte
+	style   sizeStyle // after the last entry
+	open    []byte    // the beginning of an incomplete size line
+}
+
+// sizeStyle is how a server writes the line before a chunk. The zero value is the usual style, such as "1f4\r\n".
+type sizeStyle struct {
+	width     int // digits, including leading zeros
+	isUpper   bool
+	extension []byte
+}
+
+// styleOf returns the style of a complete size line.
+func styleOf(line []byte) sizeStyle {
+	line = bytes.TrimSuffix(line, crlf)
+	_, digits := number(line, 16)
+	style := sizeStyle{isUpper: bytes.ContainsAny(line[:digits], "ABCDEF"), extension: bytes.Clone(line[digits:])}
+	if digits > 1 && line[0] == '0' {
+		style.width = digits
+	}
+	return style
+}
+
+// appendLine appends the line that announces a chunk of this size.
+func (s *sizeStyle) appendLine(dst []byte, size uint64) []byte {
+	digits := "0123456789abcdef"
+	if s.isUpper {
+		digits = "0123456789ABCDEF"
+	}
+	for i := max((bits.Len64(size)+3)/4, s.width, 1) - 1; i >= 0; i-- {
+		dst = append(dst, digits[size>>(4*i)&0xf])
+	}
+	return append(append(dst, s.extension...), '\r', '\n')
+}
+
+// ReadChunks is like Read while InChunks is true, and records the chunks in layout. It stops before the trailers.
+func (r *ResponseParser) ReadChunks(data []byte, layout *ChunkLayout) (n int) {
+	for n < len(data) && r.InChunks() {
+		isSizeLine := r.state == inChunkSize
+		consumed, _ := r.next(data[n:])
+		switch piece := data[n : n+consumed]; {
+		case !isSizeLine:
+		case r.state == inChunkSize:
+			layout.open = append(layout.open, piece...)
+		default:
+			layout.endLine(piece, uint64(r.remaining))
+		}
+		n += consumed
+	}
+	return n
+}
+
+// endLine records a size line. rest is the part that is not in l.open yet.
+func (l *ChunkLayout) endLine(rest []byte, size uint64) {
+	line := rest
+	if len(l.open) > 0 {
+		line = append(l.open, rest...)
+		l.open = nil
+	}
+	var buffer [lineBeginning]byte
+	if bytes.Equal(line, l.style.appendLine(buffer[:0], size)) {
+		l.entries = binary.AppendUvarint(l.entries, 2*size)
+		return
+	}
+	l.entries = append(binary.AppendUvarint(l.entries, 2*uint64(len(line))+1), line...)
+	l.style = styleOf(line)
+}
+
+// layoutCursor is a position between two entries of a ChunkLayout. The zero value is the beginning.
+type layoutCursor struct {
+	offset int
+	style  sizeStyle
+}
+
+// appendLine appends the size line at a position, and returns the position after it. The last line may be incomplete or empty.
+func (l *ChunkLayout) appendLine(dst []byte, at layoutCursor) (line []byte, next layoutCursor) {
+	entry, n := binary.Uvarint(l.entries[at.offset:])
+	if n <= 0 {
+		return append(dst, l.open...), at
+	}
+	at.offset += n
+	if entry%2 == 0 {
+		return at.style.appendLine(dst, entry/2), at
+	}
+	line = l.entries[at.offset:]
+	line = line[:min(uint64(len(line)), entry/2)]
+	return append(dst, line...), layoutCursor{offset: at.offset + len(line), style: styleOf(line)}
+}
+
+// Size returns the layout's memory use in bytes. It is 0 for nil.
+func (l *ChunkLayout) Size() int {
+	if l == nil {
+		return 0
+	}
+	return int(unsafe.Sizeof(*l)) + cap(l.entries) + cap(l.open) + cap(l.style.extension)
+}
+
+// Transcode encodes or decodes the layout.
+func (l *ChunkLayout) Transcode(c *codec.Codec) {
+	c.Bytes(&l.entries, &l.open, &l.style.extension)
+	c.Bool(&l.style.isUpper)
+	codec.Number(c, &l.style.width, lineBeginning)
+}

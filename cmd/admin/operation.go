@@ -73,6 +73,7 @@ func (s *Server) operate(ctx context.Context, o OperationRequest, progress func(
 	out.Outcome, err = s.backend.Run(ctx, ops.Operation{
 		Action: o.Op, Name: o.Name, Confirmed: o.Confirmed, Copied: o.Copied, Timeout: o.timeout(), Progress: progress,
 		Source: o.From, FreezeIDs: o.FreezeIDs, Limit: time.Duration(max(0, o.ForMS)) * time.Millisecond, ResetsBlockers: o.ResetBlockers,
+		ClosesStreams: o.CloseStreams,
 	})
 	if err != nil && !out.Unfinished {
 		return out, err

@@ -74,10 +74,7 @@ var riskTexts = map[RiskKind]struct{ sentence, remedy string }{
 	ServiceUnprotected: {"$reason", "$help"},
 	ServiceUnverified:  {"$reason", "$help"},
 
-	NeedsTwoLegs: {
-		"$obstacle, so it needs legs: 2, in which case both servers execute every write",
-		TwoLegsRemedy,
-	},
+	NeedsTwoLegs:  {"$obstacle, so it needs legs: 2, which helps " + twoLegsCondition, TwoLegsRemedy},
 	NoOtherServer: {"no other server is up", "$help"},
 	NotFollowed:   {"the gateway does not follow its stream", "try a new connection"},
 	UnsafeRequest: {"an unsafe request is in flight, which no other server may repeat", "wait for its response"},
@@ -106,6 +103,9 @@ func (c Connection) Risk(without uint16, tolerated ...RiskKind) Risk {
 	}
 	if !c.HasPrimary() {
 		return Risk{Kind: NoBackup, service: c.Service}
+	}
+	if c.Joins.HasBridge && c.Joins.BridgeSource == without {
+		return Risk{Kind: firstOf([]riskCondition{{NotMovedYet, true}}, tolerated), service: c.Service}
 	}
 	for _, lost := range c.legsAt(without) {
 		risk := Risk{service: c.Service, riskReason: c.Joins.Standing()}
@@ -159,7 +159,7 @@ func (c Connection) conditions(lost int, other conn.Leg) []riskCondition {
 func (c Connection) oneLegConditions() []riskCondition {
 	ofConnection := []riskCondition{
 		{Closing, c.State != conn.StateOpen},
-		{NeedsTwoLegs, IsStream(c.Joins.Obstacle)},
+		{NeedsTwoLegs, c.Joins.Obstacle.IsReadStream()},
 		{OneLeg, !c.Service.Resumes()},
 		{NoOtherServer, !c.hasSpareServer()},
 		{NotFollowed, !c.Joins.IsFollowed},
@@ -183,13 +183,11 @@ func HindersResume(riskReason join.RiskReason) bool {
 	return firstOf(sessionConditions(riskReason), nil) != NoRisk
 }
 
-// TwoLegsRemedy is the remedy for NeedsTwoLegs.
-const TwoLegsRemedy = "use a service with legs: 2; both servers then execute every write"
+// twoLegsCondition is when two legs keep a stream alive without harm.
+const twoLegsCondition = "only if both servers send the same bytes, and both may execute every request"
 
-// IsStream reports whether an obstacle is a WebSocket or an event stream.
-func IsStream(obstacle session.JoinObstacle) bool {
-	return obstacle == session.Upgraded || obstacle == session.EventStream
-}
+// TwoLegsRemedy is the remedy for NeedsTwoLegs.
+const TwoLegsRemedy = "use a service with legs: 2, but " + twoLegsCondition
 
 // hasSpareServer reports whether another server could take the connection if its own server failed. A detached connection has
 // no server yet, so it needs two usable servers: one for its next request, and one spare.

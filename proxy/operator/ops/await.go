@@ -46,9 +46,10 @@ func (o *runningOperation) awaitNone(ctx context.Context, what string, pending g
 	ctx, cancel := context.WithDeadlineCause(ctx, o.deadline, ErrTimeout)
 	defer cancel()
 	var reportedAt time.Time
-	for reported := 0; ; {
+	for reported, hasNamedStreams := 0, false; ; {
 		began := time.Now()
-		rest, err := o.remainder(ctx, pending, of...)
+		found, err := o.gather(ctx, pending, of...)
+		rest := found.Rest
 		switch {
 		case err != nil:
 			return rest, fmt.Errorf("wait %s: %w", what, err)
@@ -56,6 +57,9 @@ func (o *runningOperation) awaitNone(ctx context.Context, what string, pending g
 			return rest, fmt.Errorf("wait %s: this gateway has become a standby: %s", what, o.group.WhereActive())
 		case rest.Count() == 0:
 			return rest, nil
+		case rest.Count() == found.Streams && !hasNamedStreams:
+			reported, hasNamedStreams = rest.Count(), true
+			o.report(Progress{Waiting: describeStreams(reported)})
 		case rest.Count() != reported && time.Since(reportedAt) >= progressEvery:
 			reported = rest.Count()
 			reportedAt = time.Now()

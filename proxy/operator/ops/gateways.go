@@ -186,7 +186,7 @@ func (o *runningOperation) withGap(err error) error {
 // RemoteExecutor carries out the steps of an operation that another gateway runs. It is not safe for concurrent use.
 type RemoteExecutor struct {
 	runner *Runner
-	last   *runningOperation // holds the joiner's tasks
+	last   *runningOperation // holds the joiner's tasks and the pacer
 }
 
 // Assist returns a RemoteExecutor for one operation. The caller must close it.
@@ -216,7 +216,7 @@ func (re *RemoteExecutor) Do(ctx context.Context, r Request) (Response, error) {
 	if r.Step == stepAwaitDecision {
 		return Response{}, e.awaitDecision(ctx, services)
 	}
-	e.tasks = re.last.tasks
+	e.tasks, e.pacer = re.last.tasks, re.last.pacer
 	re.last = e
 	f, err := e.here(ctx, r.Step, services)
 	if err != nil {

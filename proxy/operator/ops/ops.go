@@ -106,6 +106,8 @@ type Operation struct {
 	Services []string `json:"services,omitempty"`
 	// ResetsBlockers makes a freeze reset the connections that are still busy at its timeout, instead of failing.
 	ResetsBlockers bool `json:"resets_blockers,omitempty"`
+	// ClosesStreams makes a drain reset the WebSockets and event streams that cannot move, spread over its timeout.
+	ClosesStreams bool `json:"closes_streams,omitempty"`
 	// Timeout limits how long the operation waits for connections to become idle, join, move or end. If it is 0, DefaultTimeout applies,
 	// and a drain does not wait for a service with one leg and no session, whose connections can never leave their server.
 	Timeout  time.Duration  `json:"timeout,omitempty"`
@@ -157,6 +159,7 @@ type runningOperation struct {
 	outcome  Outcome
 	gateways PeerGateways // nil in a RemoteExecutor
 	tasks    []func()     // each ends a task of the joiner, see assign
+	pacer    resetPacer   // see closeStreams
 	// awaitOtherGroups waits until the operation has called it in all groups, or has ended there. It is nil in a RemoteExecutor.
 	awaitOtherGroups func()
 }

@@ -194,7 +194,11 @@ func (o *runningOperation) drain(ctx context.Context) error {
 		return o.unfinished(err)
 	}
 	awaited := o.awaited(all, outlivesServers)
-	_, waitErr := o.awaitNone(ctx, "until no connection needs "+o.Name, selectNeedsServer, awaited...)
+	pending := selectNeedsServer
+	if o.ClosesStreams {
+		pending = stepCloseStreams
+	}
+	_, waitErr := o.awaitNone(ctx, "until no connection needs "+o.Name, pending, awaited...)
 	if waitErr != nil && !errors.Is(waitErr, ErrTimeout) {
 		return o.unfinished(waitErr)
 	}
@@ -212,6 +216,9 @@ func (o *runningOperation) drain(ctx context.Context) error {
 	}
 	o.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
 		"To wait for them, repeat the command with --timeout.", o.Name)
+	if left, err := o.gather(ctx, selectNeedsServer, all...); err == nil && left.Streams > 0 && !o.ClosesStreams {
+		o.conclude(inventory.ConnSummary{}, "%d of them are WebSockets or event streams, which --close-streams resets.", left.Streams)
+	}
 	return o.unfinished(waitErr)
 }
 
@@ -383,6 +390,10 @@ func describeLosses(s *catalog.Service, server int, n affectedConns) string {
 	text := fmt.Sprintf("Service %s: %d connections continue without %s", s.Name, n.All-n.Closed, s.Servers[server].Name)
 	if n.Unverified > 0 {
 		text += fmt.Sprintf(", but %d of them are unverified, and may end or receive wrong bytes", n.Unverified)
+	}
+	if s.Config.Traits().MovesOnFailure && n.Closed > 0 {
+		return text + fmt.Sprintf("; %d are cut off from it, and closed unless another server can continue them. "+
+			"To move them safely, first run sttcp server drain %s.", n.Closed, s.FullName(server))
 	}
 	if s.Config.Traits().MovesOnDrain && n.Closed > 0 {
 		return text + fmt.Sprintf("; %d are closed, because maint moves none. To move them, first run sttcp server drain %s.",

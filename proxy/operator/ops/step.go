@@ -25,7 +25,7 @@ import (
 //  2. stepCount counts the connections that would be affected. The command is then submitted to the group.
 //  3. stepAwaitDecision waits until the other gateways have applied the drain.
 //  4. stepLeaveIdle drops s1's legs of idle connections.
-//  5. selectNeedsServer is repeated until no connection needs s1.
+//  5. selectNeedsServer is repeated until no connection needs s1. With --close-streams, stepCloseStreams takes its place.
 //  6. selectNeedsProgram and selectNeedsMachine determine whether it is safe to stop s1's program, and its machine.
 
 // gatewayStep names a step. The values are sent to other gateways, which may run a different version, so do not change them.
@@ -48,6 +48,7 @@ const (
 
 	stepResetBusy       gatewayStep = "reset_unsettled"  // freeze: reset the connections that selectBusy lists
 	stepResetUnanswered gatewayStep = "reset_unanswered" // freeze: reset the connections that selectUnanswered lists
+	stepCloseStreams    gatewayStep = "close_streams"    // drain: like selectNeedsServer, but also reset the streams that are due
 )
 
 // Steps that change nothing and only list connections, in gatewayStepResult.Rest. Each comment says which connections.
@@ -76,6 +77,7 @@ type gatewayStepResult struct {
 	Losses  map[string]affectedConns      `json:"losses,omitempty"`  // from stepCount, by service name
 	Loads   map[string]servers.ConnCounts `json:"loads,omitempty"`   // from stepCount, by SERVICE/SERVER
 	Failing string                        `json:"failing,omitempty"` // from stepFindFailing
+	Streams int                           `json:"streams,omitempty"` // from selectNeedsServer: how many of Rest may never end
 }
 
 // add merges another gateway's result for the same services into r. Of a load, it adds only Legs and Without: only stateful services need
@@ -83,6 +85,7 @@ type gatewayStepResult struct {
 func (r *gatewayStepResult) add(other gatewayStepResult) {
 	r.Rest.Merge(other.Rest)
 	r.Failing = cmp.Or(r.Failing, other.Failing)
+	r.Streams += other.Streams
 	for name, sum := range r.Losses {
 		sum.All += other.Losses[name].All
 		sum.Closed += other.Losses[name].Closed
@@ -125,7 +128,9 @@ func (o *runningOperation) here(ctx context.Context, what gatewayStep, services 
 	case stepFindFailing:
 		f.Failing, err = o.findFailing(ctx, services)
 	case selectNeedsServer:
-		f.Rest, err = o.inventory(services...).Select(o.whyNeedsServer)
+		f, _, err = o.listNeeding(services)
+	case stepCloseStreams:
+		f, err = o.closeStreams(services)
 	case selectNeedsProgram:
 		f.Rest, err = o.source.Full(o.states()).WithRemoved().Select(o.whyNeedsProgram)
 	case selectNeedsMachine:
@@ -151,7 +156,9 @@ var selectors = map[gatewayStep]inventory.Selector{
 // check validates a step that another gateway has requested. The step must be one that the action uses, and it must name at least one
 // service unless it covers all of them.
 func (s gatewayStep) check(action servers.Action, services int) error {
-	own := []gatewayStep{stepProbe, stepLeaveIdle, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram, selectNeedsMachine}
+	own := []gatewayStep{
+		stepProbe, stepLeaveIdle, stepCloseStreams, stepAwaitUp, stepFindFailing, selectNeedsServer, selectNeedsProgram, selectNeedsMachine,
+	}
 	if isAboutService(action) {
 		own = []gatewayStep{stepHoldAtBoundary, stepMove, stepEndTask, stepAwaitQuiet, stepConfirmHealth, stepResetBusy, stepResetUnanswered}
 	}

@@ -17,7 +17,10 @@ type connCounts struct {
 	Unprotected int `json:"unprotected"` // includes closing connections only if their primary may still answer
 	Unverified  int `json:"unverified"`  // of the unprotected ones
 	Agreed      int `json:"agreed"`      // connections on which two servers sent equal bytes
-	Streams     int `json:"streams"`     // WebSockets and event streams that have one leg
+
+	// WebSockets and event streams that have one leg, and answer a safe request or a write.
+	ReadStreams  int `json:"streams"`
+	WriteStreams int `json:"write_streams"`
 
 	TwoLegs          int `json:"two_legs"` // established ones whose requests reach two servers
 	ProtectedTwoLegs int `json:"protected_two_legs"`
@@ -74,11 +77,15 @@ func (sum *connCounts) subtractSessions(sessions join.Counters) {
 		if inventory.HindersResume(riskReason) {
 			hindered += n
 		}
-		if inventory.IsStream(riskReason.Obstacle) {
-			sum.Streams += n
+		if riskReason.Obstacle.IsReadStream() {
+			sum.ReadStreams += n
+		}
+		if riskReason.Obstacle.IsWriteStream() {
+			sum.WriteStreams += n
 		}
 	}
-	sum.Streams = min(sum.Streams, sum.Established-sum.TwoLegs)
+	sum.ReadStreams = min(sum.ReadStreams, sum.Established-sum.TwoLegs)
+	sum.WriteStreams = min(sum.WriteStreams, sum.Established-sum.TwoLegs-sum.ReadStreams)
 	hindered = min(hindered, sum.Protected-sum.ProtectedTwoLegs)
 	sum.Protected -= hindered
 	sum.Unprotected += hindered

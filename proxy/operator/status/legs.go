@@ -31,11 +31,11 @@ func duplicateWrites(s *state.Service, n connCounts, writes uint64) (f Finding, 
 // streamsWithOneLeg returns the finding that WebSockets or event streams would die with their server. ok is false if there are none, or if
 // the operator accepts that.
 func streamsWithOneLeg(s *state.Service, n connCounts) (f Finding, ok bool) {
-	if n.Streams == 0 || s.Config.Acknowledges(configs.NoteNeedsTwoLegs) {
+	if n.ReadStreams == 0 || s.Config.Acknowledges(configs.NoteNeedsTwoLegs) {
 		return Finding{}, false
 	}
 	text := fmt.Sprintf("service %s: %d WebSockets or event streams would end with their server. To keep them, %s. "+
-		"If their clients reconnect, add acknowledge: [%s]", s.Name, n.Streams, inventory.TwoLegsRemedy, configs.NoteNeedsTwoLegs)
+		"If their clients reconnect, add acknowledge: [%s]", s.Name, n.ReadStreams, inventory.TwoLegsRemedy, configs.NoteNeedsTwoLegs)
 	return Finding{Kind: StreamsWithOneLeg, Service: s.Name, Text: text}, true
 }
 

@@ -24,6 +24,8 @@ type Protection struct {
 	Survives ProtectionLevel `json:"survives"`
 	Reason   string          `json:"reason,omitempty"` // human-readable; never empty unless Survives is SurvivalYes
 	Help     string          `json:"help,omitempty"`   // a command or a change that helps, if there is one
+	// Streams is the number of open WebSockets and event streams that would end, although Survives is SurvivalSafeRequests.
+	Streams int `json:"streams,omitempty"`
 }
 
 // ProtectionLevel is the short form of a Protection.
@@ -73,7 +75,7 @@ func protectionOf(s *state.Service, n connCounts) Protection {
 			Survives: SurvivalNo, Reason: describeBlocked(n.BlockedPaths), Help: "check that routes and firewalls cover all source_addresses",
 		}
 	case s.Resumes() && p.Protected:
-		return Protection{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n)}
+		return Protection{Survives: SurvivalSafeRequests, Reason: describeResume(n) + describeOlder(n), Streams: n.ReadStreams + n.WriteStreams}
 	case s.Config.Traits().WritesTo == configs.OneServer && (p.Protected || awaitsPromotion):
 		return Protection{Survives: SurvivalOneLeg, Reason: describeOneLeg(s) + describeOlder(n)}
 	case p.Unverified:

@@ -201,7 +201,8 @@ func (sum *connCounts) merge(other connCounts) {
 	sum.Unprotected += other.Unprotected
 	sum.Unverified += other.Unverified
 	sum.Agreed += other.Agreed
-	sum.Streams += other.Streams
+	sum.ReadStreams += other.ReadStreams
+	sum.WriteStreams += other.WriteStreams
 	sum.TwoLegs += other.TwoLegs
 	sum.ProtectedTwoLegs += other.ProtectedTwoLegs
 	sum.BlockedPaths = slices.Concat(sum.BlockedPaths, other.BlockedPaths)

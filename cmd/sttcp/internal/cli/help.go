@@ -31,7 +31,7 @@ var examples = map[string][]string{
 	"sttcp connections kill":     {"sttcp connections kill 10.8.0.10:51234", "sttcp connections kill --service web --yes"},
 	"sttcp connections failover": {"sttcp connections failover 10.8.0.10:51234"},
 
-	"sttcp server":         {"sttcp server drain s1 --timeout 5m", "ssh s1 systemctl restart nginx", "sttcp server ready s1"},
+	"sttcp server":         {"sttcp server drain s1 --close-streams", "ssh s1 systemctl restart nginx", "sttcp server ready s1"},
 	"sttcp server drain":   {"sttcp server drain s1 --timeout 5m", "sttcp server drain web/s1    # only in the service \"web\""},
 	"sttcp server maint":   {"sttcp server maint s1"},
 	"sttcp server ready":   {"sttcp server ready s1", "sttcp server ready s2 --copied --from s1    # after a copy during a freeze"},

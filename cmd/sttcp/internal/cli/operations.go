@@ -80,6 +80,10 @@ The command waits until no connection needs the server, and lists the
 connections that still do. If the service cannot move open connections (it has
 one leg and no "session"), the command waits only with --timeout.
 
+WebSockets and event streams may never end. --close-streams resets them, spread
+evenly over the timeout, so that their clients do not all reconnect at once.
+Other responses run to their end, and so do the events that answer a POST.
+
 A drained server of a stateful service misses writes. It becomes stale, and
 needs a copy of the data before it can return to service.`
 	aboutMaint = `
@@ -138,6 +142,8 @@ func (a *app) operationCmd(op servers.Action, short, long string) *cobra.Command
 	operation := admin.OperationRequest{Op: op}
 	var limit time.Duration
 	switch flags := cmd.Flags(); op {
+	case servers.DrainServer:
+		flags.BoolVar(&operation.CloseStreams, "close-streams", false, "reset the WebSockets and event streams that cannot move")
 	case servers.ReadyServer:
 		flags.BoolVar(&operation.Copied, "copied", false, "confirm that the data was copied to the server after the freeze completed")
 		flags.StringVar(&operation.From, "from", "", "with --copied: refuse the copy unless the server `SOURCE` has all the data")

@@ -158,10 +158,15 @@ func isOutage(f status.Finding) bool {
 func describeProtection(services []status.ServiceProtection, isSpread bool) string {
 	var ofServer, ofGateway []status.ProtectionLevel
 	var retrying []string
+	streams := 0
 	for _, p := range services {
-		if p.Server.Survives == status.SurvivalSafeRequests { // a separate sentence explains the limitation
+		if p.Server.Survives == status.SurvivalSafeRequests { // separate sentences explain the limitations
 			retrying = append(retrying, p.Service)
+			streams += p.Server.Streams
 			p.Server.Survives = status.SurvivalYes
+			if p.Server.Streams > 0 {
+				p.Server.Survives = status.SurvivalPartly
+			}
 		}
 		ofServer = append(ofServer, p.Server.Survives)
 		ofGateway = append(ofGateway, p.Gateway.Survives)
@@ -171,7 +176,7 @@ func describeProtection(services []status.ServiceProtection, isSpread bool) stri
 		which = "a"
 	}
 	return fmt.Sprintf("If a server fails, %s.%s If %s gateway fails, %s.",
-		describeOutcomes(ofServer), describeRetries(retrying), which, describeOutcomes(ofGateway))
+		describeOutcomes(ofServer), describeRetries(retrying)+describeStreams(streams), which, describeOutcomes(ofGateway))
 }
 
 // describeRetries returns a space and a sentence about the services that retry only safe requests, or "" if there are none.
@@ -184,6 +189,17 @@ func describeRetries(services []string) string {
 		which = fmt.Sprintf("%d services", len(services))
 	}
 	return " For " + which + ", only requests such as GET are retried."
+}
+
+// describeStreams returns a space and a sentence about the streams that would end with their server, or "" if there are none.
+func describeStreams(count int) string {
+	switch count {
+	case 0:
+		return ""
+	case 1:
+		return " One WebSocket or event stream would end with its server."
+	}
+	return fmt.Sprintf(" %d WebSockets or event streams would end with their server.", count)
 }
 
 // gapInProtection names a loss that a service of this gateway should survive but may not, with the reason. It returns "" if the

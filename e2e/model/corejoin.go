@@ -31,6 +31,13 @@ func isDetached(c *coreConn) bool { return (*conn.RawConn)(unsafe.Pointer(c)).Is
 
 func isSuspended(c *coreConn) bool { return phaseOf(c) == conn.PhaseParked || isDetached(c) }
 
+func hasGivenUpLeg(c *coreConn) bool { return bool(C.has_given_up_leg(c)) }
+
+// isBridgeStep reports whether a step's input is the command that begins a bridge, or a part of a bridge.
+func isBridgeStep(s *step) bool {
+	return C.command_of(s) == C.COMMAND_RESET_LEG || s.origin == originReleased && s.in.ack != 0
+}
+
 func isJoining(c *coreConn) bool {
 	return c.join.state == C.JOIN_SYN_SENT || c.join.state == C.JOIN_REPLAYING
 }

@@ -127,6 +127,9 @@ func newRequests(s *schedule) *script {
 		sc.requests = append(sc.requests, request)
 		sc.addMessage(s, r, cut(51+i, e.response), e.differs)
 	}
+	if s.plan.hasChunks() {
+		sc.declareChunks()
+	}
 	for l := 0; l < 2 && s.plan.endsWithClose; l++ {
 		for _, text := range [][]byte{sc.messages[l][len(s.exchanges)], sc.pieces[len(sc.pieces)-1].of[l]} {
 			copy(text[bytes.Index(text, []byte("Content-Length")):], [...]string{"Unknown-Header", announcedClose}[s.seed%2])
@@ -193,7 +196,7 @@ func (p *plane) checkProven(prev, successor *server) {
 	if c.join.first_response != c.sent.end {
 		w.violated("R3: s%d replaces s%d, and %d bytes are not proven", successor.node, prev.node, c.sent.end-c.join.first_response)
 	}
-	got := w.client.in.inOrder()
+	got := w.client.messages()
 	begun := got[bytes.LastIndexByte(got, terminator)+1:]
 	if w.client.state != open || len(begun) == 0 {
 		return

@@ -88,6 +88,9 @@ func newWorld(s schedule, way int) *world {
 		if s.plan != nil {
 			w.operator = newOperator(w)
 		}
+		if s.plan != nil && s.plan.bridgeFault != nil {
+			w.after(s.plan.bridgeFault.at-w.now, w.strikeBridge)
+		}
 		if s.plan != nil && w.second != nil {
 			w.plane.joiner.planTakeover(w.second.joiner)
 		}

@@ -48,7 +48,7 @@ func (s *stage) besideHAProxy() (err error) {
 
 	fmt.Printf("Two clients download %s from %s. Both proxies also have the server %s.\n\n", mebibytes(file.Size), primary, backup)
 	printBeside("", "behind HAProxy", "behind the ST-TCP gateway")
-	viaHAProxy, viaGateway := startDownload(toHAProxy), startDownload(toGateway)
+	viaHAProxy, viaGateway := startDownload(toHAProxy, plainPath), startDownload(toGateway, plainPath)
 	if err := errors.Join(viaHAProxy.waitUnderWay(), viaGateway.waitUnderWay()); err != nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"compress/gzip"
 	"fmt"
 	"io"
 	"sync/atomic"
@@ -17,21 +18,30 @@ type download struct {
 	longestPause time.Duration // valid after done has delivered the result
 }
 
-func startDownload(c *rig.Conn) *download {
+// The paths of the large file. nginx compresses the second one as it sends it, in other chunks each time.
+const plainPath, gzipPath = "/file", "/gzip/file"
+
+func startDownload(c *rig.Conn, path string) *download {
 	d := &download{underWay: make(chan struct{}), done: make(chan error, 1)}
-	go func() { d.done <- d.run(c) }()
+	go func() { d.done <- d.run(c, path) }()
 	return d
 }
 
-func (d *download) run(c *rig.Conn) error {
+func (d *download) run(c *rig.Conn, path string) error {
 	const part = 64 << 10
-	response, err := c.Get("/file")
+	response, err := c.Get(path, "Accept-Encoding: gzip")
 	if err != nil {
 		return err
 	}
+	body := io.Reader(response.Body)
+	if path == gzipPath {
+		if body, err = gzip.NewReader(body); err != nil {
+			return fmt.Errorf("decompress the response: %w", err)
+		}
+	}
 	check, last := file.Checker(), time.Now()
 	for check.Bytes < file.Size {
-		if _, err := io.CopyN(check, response.Body, min(part, file.Size-check.Bytes)); err != nil {
+		if _, err := io.CopyN(check, body, min(part, file.Size-check.Bytes)); err != nil {
 			return fmt.Errorf("after %d of %d bytes: %w", check.Bytes, file.Size, err)
 		}
 		d.received.Store(check.Bytes)

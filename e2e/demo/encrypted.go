@@ -37,7 +37,7 @@ func (s *stage) startSSHD(host string) error {
 // encrypted kills the server of an HTTPS download, and that of an SSH session.
 func (s *stage) encrypted() error {
 	fmt.Printf("%-52s%s\n", "With the keys at the gateway", "longest pause")
-	if err := s.play(scene{"the server of an HTTPS download is killed", (*stage).kill, 0}, s.dialHTTPS); err != nil {
+	if err := s.play(scene{"the server of an HTTPS download is killed", plainPath, (*stage).kill, 0}, s.dialHTTPS); err != nil {
 		return fmt.Errorf("HTTPS: %w", err)
 	}
 	if err := s.keepShell(); err != nil {

@@ -46,6 +46,7 @@ var (
 // scene is a download with a fault.
 type scene struct {
 	title string
+	path  string
 	// fail makes the fault happen. server is the one whose response the client gets.
 	fail  func(s *stage, server string) (repair func() error, err error)
 	lasts time.Duration // time until the repair; 0: the repair follows after the download
@@ -53,13 +54,13 @@ type scene struct {
 
 // scenes are the faults that the demo shows with two legs.
 var scenes = []scene{
-	{"the server's program hangs", func(s *stage, server string) (func() error, error) {
+	{"the server's program hangs", plainPath, func(s *stage, server string) (func() error, error) {
 		return s.servers[server].Cont, s.servers[server].Stop()
 	}, 0},
-	{"the server's network is away for a second", func(s *stage, server string) (func() error, error) {
+	{"the server's network is away for a second", plainPath, func(s *stage, server string) (func() error, error) {
 		return s.Lab.Host(server).Isolate()
 	}, time.Second},
-	{"the gateway is lost, and the other one takes over", func(s *stage, _ string) (func() error, error) {
+	{"the gateway is lost, and the other one takes over", plainPath, func(s *stage, _ string) (func() error, error) {
 		return s.Gateway.Host.Isolate()
 	}, 0},
 }
@@ -153,8 +154,10 @@ func (s *stage) start() error {
 }
 
 func (s *stage) startServer(host string) (err error) {
-	const directives = "limit_rate %d; sendfile_max_chunk 64k; location /order { access_log %s; return 204; }"
-	s.servers[host], err = rig.StartNginx(s.ctx, s.Lab.Host(host), s.Lab.Dir+"/site", fmt.Sprintf(directives, rate, s.ordersFile()))
+	const directives = "limit_rate %d; sendfile_max_chunk 64k; location /order { access_log %s; return 204; }" +
+		"location /gzip/ { gzip on; gzip_types *; alias %s/; }"
+	site := s.Lab.Dir + "/site"
+	s.servers[host], err = rig.StartNginx(s.ctx, s.Lab.Host(host), site, fmt.Sprintf(directives, rate, s.ordersFile(), site))
 	return err
 }
 
@@ -174,7 +177,7 @@ func (s *stage) play(sc scene, dial func(context.Context) (c *rig.Conn, service 
 	if err != nil {
 		return err
 	}
-	d := startDownload(c)
+	d := startDownload(c, sc.path)
 	if err := d.waitUnderWay(); err != nil {
 		return err
 	}

@@ -24,10 +24,15 @@ func (s *stage) shop() error {
 		return fmt.Errorf("orders: %w", err)
 	}
 	fmt.Printf("%-52s%s\n", "During a download", "longest pause")
-	if err := s.play(scene{"the server's program is killed", (*stage).kill, 0}, s.dialShop); err != nil {
-		return fmt.Errorf("download: %w", err)
+	for _, sc := range []scene{
+		{"the server's program is killed", plainPath, (*stage).kill, 0},
+		{"the same, while nginx compresses the file", gzipPath, (*stage).kill, 0},
+	} {
+		if err := s.play(sc, s.dialShop); err != nil {
+			return fmt.Errorf("%s: %w", sc.title, err)
+		}
 	}
-	fmt.Print("The download was complete and right. During the pause, the other server sent the beginning again,\n" +
+	fmt.Print("Both downloads were complete and right. During the pause, the other server sent the beginning again,\n" +
 		"so that the gateway could compare it with what the client already had.\n\n")
 	return nil
 }

@@ -21,8 +21,8 @@ import (
 
 // bridgeFault is the failure of the server that supplies a bridge.
 type bridgeFault struct {
-	at int64
-	outage
+	failure   failure
+	at, lasts int64
 }
 
 // newChunkSchedule returns a chunk schedule.
@@ -55,7 +55,7 @@ func newChunkSchedule(seed uint64) schedule {
 	case 2:
 		s.daemonAway, p.daemonCrashes = span{at, at + oneOf[int64](r, 1, 200, 8000)}, r.IntN(3) == 0
 	case 3:
-		p.bridgeFault = &bridgeFault{at, outage{failure: oneOf(r, dies, aborts, cutOff), lasts: 30 + upTo(r, 3000)}}
+		p.bridgeFault = &bridgeFault{oneOf(r, dies, aborts, cutOff), at, 30 + upTo(r, 3000)}
 	}
 	return s
 }
@@ -74,7 +74,8 @@ func (s schedule) bridgeMoments() (moments []int64) {
 func (w *world) strikeBridge() {
 	c := &w.serving().conn
 	if l := uint8(c.join.leg); isJoining(c) && w.servers[l].healthy() {
-		w.operator.interrupt(l, w.plan.bridgeFault.outage)
+		w.recordOutage(l, byFailure)
+		w.servers[l].stop(w.plan.bridgeFault.failure, w.plan.bridgeFault.lasts)
 	}
 }
 
@@ -82,11 +83,11 @@ func (w *world) strikeBridge() {
 // continue them with the previous leg.
 func (p *plane) checkBridge(was *coreConn) {
 	w, c := p.world, &p.conn
-	if !hasGivenUpLeg(was) && hasGivenUpLeg(c) && isBridgeStep(&p.step) {
-		w.facts.leftWorkingServer = w.servers[c.primary].healthy()
+	if hasGivenUpLeg(c) && isBridgeStep(&p.step) {
+		w.facts.isBridging = true
 	}
-	if c.join.count != was.join.count {
-		w.facts.leftWorkingServer = false
+	if c.join.count != was.join.count || isDetached(c) {
+		w.facts.isBridging = false
 	}
 	if phaseOf(was) != conn.PhaseParked || phaseOf(c) != conn.PhaseParked || c.sent.end == was.sent.end {
 		return
@@ -97,17 +98,17 @@ func (p *plane) checkBridge(was *coreConn) {
 	}
 }
 
-// wasBridgeInterrupted reports whether a drained server's leg was reset for a bridge, and the connection has then lost its gateway
-// or its daemon, or the server of the bridge has failed and the other one has a different response.
+// wasBridgeInterrupted reports whether a connection was reset because it lost its gateway or its daemon within a bridge. A reload
+// does not count, unless the daemon stays away for so long that the data plane stops waiting.
 func (w *world) wasBridgeInterrupted() bool {
-	hasLostGateway := w.wasDaemonAway() || w.activeJoiner().plane == w.second
-	return w.facts.leftWorkingServer && hasLostGateway && w.client.trouble == "reset"
+	hasLostDaemon := w.wasDaemonAway() && (w.plan.daemonCrashes || w.daemonAway.to-w.daemonAway.from > 1000)
+	return w.facts.isBridging && (hasLostDaemon || w.activeJoiner().plane == w.second) && w.client.trouble == "reset"
 }
 
-// chunkLimits are the limits of chunk schedules. Three of five such schedules lose their gateway or daemon within a bridge.
+// chunkLimits are the limits of chunk schedules. These have only one leg, and half of them lose their gateway or their daemon.
 var chunkLimits = slices.Concat(
-	[]limit{{"bridge interrupted", 15, (*world).wasBridgeInterrupted}},
-	withShares(resumeLimits, map[string]float64{"gateway changed": 12, sessionLost: 20, "move not replicated": 1}),
+	[]limit{{"bridge interrupted", 20, (*world).wasBridgeInterrupted}},
+	withShares(resumeLimits, map[string]float64{"request under way": 15, "backup already lost": 2}),
 )
 
 var lengthField = regexp.MustCompile(`Content-Length: \d+`)

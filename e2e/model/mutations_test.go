@@ -138,6 +138,13 @@ var crashMistakes = []mutation{
 	{"P3: a verdict passes after its daemon has ended", "is_confirmed", "if (!s->policy.needs_confirmation) return true;", 2019548},
 }
 
+// chunkMistakes are found by schedules whose servers cut different chunks.
+var chunkMistakes = []mutation{
+	{"a standby keeps the leg before a bridge", "recorded_state", "return is_live(leg) ? LEG_RECOVERING : leg->state;", 0},
+	{"no bridge passes", "pass_bridge", "return;", 0},
+	{"a connection cannot rest after a bridge", "record_bridged", "return;", 0},
+}
+
 // pauseMistakes are found by schedules whose client pauses.
 var pauseMistakes = []mutation{
 	{"P7: the window is no limit", "window_limit", "return c->sent.end + MAX_FLIGHT;", 0},
@@ -230,7 +237,7 @@ const searchLength = 30_000
 // TestMistakes checks the model: for each mutation in the core, it finds a schedule that fails only with this mutation.
 func TestMistakes(t *testing.T) {
 	all := slices.Concat(mistakes, joinMistakes, resumeMistakes, failoverMistakes, distantMistakes, crashMistakes, pauseMistakes,
-		leaveMistakes, refusalMistakes, redispatchMistakes, ageMistakes, hostileMistakes, backupMistakes, habitMistakes)
+		leaveMistakes, refusalMistakes, redispatchMistakes, ageMistakes, hostileMistakes, backupMistakes, habitMistakes, chunkMistakes)
 	library := buildMutant(t, all)
 	for i, m := range all {
 		f := ordinary
@@ -239,6 +246,8 @@ func TestMistakes(t *testing.T) {
 			f = joining
 		case slices.Contains(resumeMistakes, m):
 			f = resuming
+		case slices.Contains(chunkMistakes, m):
+			f = rechunking
 		case slices.Contains(failoverMistakes, m):
 			f = manualFailover
 		case slices.Contains(distantMistakes, m):

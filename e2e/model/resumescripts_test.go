@@ -51,6 +51,81 @@ func TestResumeScripts(t *testing.T) {
 	}
 }
 
+// plainChunkSchedule is plainResumeSchedule for servers that cut different chunks. Most chunks exceed the client's window, so a
+// bridge lasts for seconds.
+func plainChunkSchedule(outages ...outage) schedule {
+	s := plainResumeSchedule(true, outages...)
+	s.plan.chunkSizes = [2]int{40_000, 40_000}
+	return s
+}
+
+// TestBridgeScripts plays named situations within a download, each with several seeds. No limit may excuse another outcome.
+func TestBridgeScripts(t *testing.T) {
+	reset := outage{cause: byFailure, failure: aborts, after: 1500, lasts: 500}
+	drain := outage{cause: byDrain, failure: aborts, after: 1500, lasts: 100}
+	takeOver := func(s *schedule, at int64) { s.takeover, s.plan.losesResets = crashAt(at), true }
+	for name, c := range map[string]struct {
+		outage  outage
+		strike  func(s *schedule, at int64)
+		outcome string
+	}{
+		"a server is lost":    {reset, func(*schedule, int64) {}, served},
+		"a server is drained": {drain, func(*schedule, int64) {}, served},
+		"a reload":            {drain, func(s *schedule, at int64) { s.daemonAway = span{at, at + 200} }, served},
+		"the bridge's server fails too": {
+			reset, func(s *schedule, at int64) { s.plan.bridgeFault = &bridgeFault{aborts, at, 100} }, served,
+		},
+		"a takeover after the drained server has missed its RST": {drain, takeOver, "bridge interrupted"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			played := 0
+			for seed := range uint64(10) {
+				s := plainChunkSchedule(c.outage)
+				s.seed = seed
+				c.strike(&s, longest)
+				moments := s.bridgeMoments()
+				if len(moments) == 0 || moments[len(moments)-1]-moments[0] < 1000 {
+					continue // the client's chunk was almost full
+				}
+				c.strike(&s, moments[0]+100)
+				played++
+				if r := play(s, nil); r.err != nil || r.outcome != c.outcome || r.bridged == 0 && c.outcome == served {
+					t.Errorf("seed %d: the outcome is %q after %d segments of a bridge: %v", seed, r.outcome, r.bridged, r.err)
+				}
+			}
+			if played < 5 {
+				t.Errorf("only %d seeds have a long bridge", played)
+			}
+		})
+	}
+}
+
+// The data plane does not rely on the daemon for R7.
+func TestBridgeNeedsResetLeg(t *testing.T) {
+	const end = packetTestResponse + 10
+	d := newSolePacketTest(t)
+	d.allowResume()
+	attempt := d.replay().Attempt
+	d.answer(leg0, packetTestResponse, end, 0)
+	d.order(conn.ParkForResume(attempt))
+	passes := func(attempt uint8, seq uint32) bool {
+		d.step.origin = originReleased
+		d.receive(leg0, segment{seq: packetTestFirst + seq, ack: uint32(attempt), length: 5, flags: flagACK})
+		d.step.origin = originWire
+		return d.sent(clientEnd) != nil
+	}
+	if d.order(conn.ResetLeg(attempt, packetTestFirst+end)); d.sent(leg0) != nil || passes(attempt, end) {
+		t.Fatal("the bridge begins, although the client may still need the previous leg")
+	}
+	d.acknowledge(end, openWindow)
+	if d.order(conn.ResetLeg(attempt, packetTestFirst+end)); d.sent(leg0) == nil || d.sent(leg0).flags != flagRST {
+		t.Fatalf("the previous leg gets %+v, want a RST", d.sent(leg0))
+	}
+	if passes(attempt+1, end) || passes(attempt, end+1) || !passes(attempt, end) {
+		t.Error("only the next bytes of the current join may pass")
+	}
+}
+
 // The daemon crashes while its command to detach is on its way. The next daemon must follow the connection, although the first tap
 // that it reads is older than the idle mark (H2).
 func TestDaemonCrashesAtDetach(t *testing.T) {

@@ -306,6 +306,8 @@ func TestResume(t *testing.T) {
 		{name: "paused client", fault: (*fixture).killAndRestart, want: theFile, executions: 2},
 		{name: "Connection close", request: fileRequest{query: atPart, header: "Connection: close"}, want: theFile, executions: 2},
 		{name: "chunks", request: fileRequest{query: atPart + "&framing=chunks"}, want: theFile, executions: 2},
+		{name: "other chunks", request: fileRequest{query: atPart + "&framing=chunks&recut"}, want: theFile, executions: 2},
+		{name: "other chunks after a reload", request: fileRequest{query: atPart + "&chunk=200&recut"}, fault: reloadAndKill, want: theFile, executions: 2},
 		{name: "no length", request: fileRequest{query: atPart + "&framing=close"}, want: theFile, executions: 2},
 
 		{name: "first byte differs", request: fileRequest{query: atPart + "&invert=0"}, want: anyError, executions: 2, isLong: true},
@@ -315,7 +317,8 @@ func TestResume(t *testing.T) {
 			failure: join.ResponseDiffers},
 		{name: "live feed", request: fileRequest{query: atPart + "&framing=chunks&lag=4096"}, want: serversFIN, executions: 2,
 			failure: join.TooSlow},
-		{name: "chunks differ", request: fileRequest{query: atPart + "&framing=chunks&recut"}, want: anyError, executions: 2, isLong: true},
+		{name: "other chunks and data", request: fileRequest{query: atPart + "&chunk=5000&recut&invert=9"}, want: anyError, executions: 2,
+			failure: join.ResponseDiffers},
 		{name: "no length and differs", request: fileRequest{query: atPart + "&framing=close&invert=0"}, want: earlyEnd, executions: 2},
 		{name: "no length after POST", request: fileRequest{method: "POST", query: atPart + "&framing=close"}, want: earlyEnd, executions: 1},
 		{name: "differs before the response", request: fileRequest{query: beforeHead + "&login"}, want: theFile, executions: 2, isLong: true},

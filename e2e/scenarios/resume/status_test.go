@@ -47,7 +47,7 @@ func TestStatusWithResume(t *testing.T) {
 	_, err = events.Get("/events")
 	w.Must(err)
 	w.AwaitStatusOf(events, "an event stream", func(c status.Connection) bool { return c.Risk == inventory.NeedsTwoLegs })
-	w.WaitFinding(status.StreamsWithOneLeg, "both servers then execute every write")
+	w.WaitFinding(status.StreamsWithOneLeg, "only if both servers send the same bytes")
 	w.Must(events.Close())
 	w.Until("two of three protected connections", func() error {
 		if web := w.Service("web"); web.Connections != 3 || web.ProtectedConnections != 2 || !web.Protected {
@@ -55,7 +55,7 @@ func TestStatusWithResume(t *testing.T) {
 		}
 		return nil
 	})
-	w.Refused("3 are closed, because maint moves none", "server", "maint", first.Primary)
+	w.Refused("3 are cut off from it", "server", "maint", first.Primary)
 
 	w.Must(w.Servers[first.Primary].Kill())
 	hasMoved := func(c status.Connection) bool { return c.Primary != first.Primary && c.Risk == inventory.NoOtherServer }
@@ -84,18 +84,20 @@ func TestStatusWithResume(t *testing.T) {
 	})
 }
 
-// TestMaintWithResume checks that maint does to a download what it has announced: it resets it, and repeats nothing.
+// TestMaintWithResume checks that maint does to a download what it has announced: it resets it, unless another server continues it.
 func TestMaintWithResume(t *testing.T) {
 	t.Parallel()
-	v := newFixture(t, "")
-	r := &fileRequest{}
-	server := v.download(r)
+	v := newFixture(t, oneServer)
+	differing := v.another()
+	same, other := &fileRequest{}, &fileRequest{query: "invert=0"}
+	differing.download(other)
+	server := v.download(same)
 	out, err := v.Gateway.Command(v.Ctx, "server", "maint", server)
-	if err == nil || !strings.Contains(out, "1 are closed") || !strings.Contains(out, "sttcp server drain svc/"+server) {
+	if err == nil || !strings.Contains(out, "2 are cut off from it") || !strings.Contains(out, "sttcp server drain svc/"+server) {
 		t.Fatalf("maint without --yes: %s (%v)", out, err)
 	}
-	v.readPart(r)
+	v.readPart(same)
 	v.Operate("server", "maint", server, "--yes")
-	v.checkResult(r, reset)
-	v.checkExecutions(r, 1)
+	differing.checkResult(other, reset)
+	v.checkResult(same, theFile)
 }

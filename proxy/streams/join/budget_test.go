@@ -2,7 +2,10 @@ package join
 
 import (
 	"bytes"
+	"fmt"
+	"maps"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -40,6 +43,36 @@ func TestLargestClientLosesProtectionFirst(t *testing.T) {
 	}
 	if obstacle := j.table.find(late).conn.Session.Obstacle(); obstacle != "" || budget.Used() > budget.Limit {
 		t.Errorf("the modest client's obstacle is %q, and %d bytes are in use", obstacle, budget.Used())
+	}
+}
+
+// A response whose chunks exceed the budget loses only their sizes. The status says so, and the next response is protected again.
+func TestChunksBeyondBudget(t *testing.T) {
+	const request, head = "GET / HTTP/1.1\r\n\r\n", "HTTP/1.1 200 OK\r\nTransfer-Encoding: chunked\r\n\r\n"
+	j := newHTTPJoiner(&keyedPlane{})
+	j.config.Budget.Limit = 50_000
+	var ends [2]uint32
+	send := func(d session.Direction, kind conn.TapKind, data string) {
+		j.Tap(&conn.Tap{Kind: kind, Seq: ends[d], Data: []byte(data), Acked: ends, Digest: conn.Digest{At: ends[session.Responses]}})
+		ends[d] += uint32(len(data))
+	}
+	sendChunks := func(thousands int) (risks string) {
+		for range thousands {
+			send(session.Responses, conn.TapResponse, strings.Repeat("1\r\na\r\n", 1000))
+		}
+		counters, _ := j.Counters(0)
+		return fmt.Sprint(slices.Collect(maps.Keys(counters.ConnsByStage)))
+	}
+	for range 2 {
+		send(session.Requests, conn.TapRequest, request)
+		send(session.Responses, conn.TapResponse, head)
+		if risks := sendChunks(20); risks != "[]" || j.config.Budget.Used() < 20_000 {
+			t.Fatalf("within the budget, %d bytes are in use, and the risks are %s", j.config.Budget.Used(), risks)
+		}
+		if risks := sendChunks(40); !strings.Contains(risks, "the sizes of its response's chunks") || j.config.Budget.Used() > 5000 {
+			t.Fatalf("beyond the budget, %d bytes are in use, and the risks are %s", j.config.Budget.Used(), risks)
+		}
+		send(session.Responses, conn.TapResponse, "0\r\n\r\n")
 	}
 }
 

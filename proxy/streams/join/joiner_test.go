@@ -148,7 +148,7 @@ func TestPanicInImportCostsOneSession(t *testing.T) {
 	prev := newHTTPJoiner(emptyPlane{})
 	prev.Tap(&conn.Tap{ID: id, Kind: conn.TapRequest, Data: []byte("GET")})
 	j := newHTTPJoiner(&defectivePlane{hasDefectiveProgress: true})
-	if err := j.Import(id, 0, prev.table.find(id).checkpoint()); err != nil || j.table.find(id).conn.Session.Obstacle() != metDefect {
+	if err := j.Import(id, 0, prev.table.find(id).checkpoint(nil)); err != nil || j.table.find(id).conn.Session.Obstacle() != metDefect {
 		t.Errorf("error %v, obstacle %q", err, j.table.find(id).conn.Session.Obstacle())
 	}
 }

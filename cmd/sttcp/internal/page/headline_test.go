@@ -20,6 +20,8 @@ func TestSummary(t *testing.T) {
 	safe, alone, elsewhere := service(yes, yes), service(yes, no), service(unknown, unknown)
 	const served = " Clients are being served If a server fails, "
 	const incomplete = "warning Protection is incomplete; "
+	withStreams := service(status.SurvivalSafeRequests, yes)
+	withStreams.Server.Streams = 3
 	for _, c := range []struct {
 		services []status.ServiceProtection
 		finding  status.FindingKind
@@ -39,6 +41,8 @@ func TestSummary(t *testing.T) {
 		{[]status.ServiceProtection{elsewhere}, status.NoActiveGateway, "bad This node knows of no active gateway"},
 		{[]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, "", "good" + served +
 			"the service would survive. For web, only requests such as GET are retried. If the gateway fails, the service would survive."},
+		{[]status.ServiceProtection{withStreams}, "", "good" + served + "the service would partially survive. " +
+			"For web, only requests such as GET are retried. 3 WebSockets or event streams would end with their server. If the gateway"},
 		{slices.Repeat([]status.ServiceProtection{service(status.SurvivalSafeRequests, yes)}, 4), "", "good" + served +
 			"the services would survive. For 4 services, only"},
 	} {

@@ -5,16 +5,20 @@
 //	GET  /pages/SEED responds with the page of this seed, in parts
 //	GET  /news       responds with the page of a random seed, so no two servers respond alike
 //	GET  /broken     responds with the status 500
+//	GET  /socket     switches to another protocol, and stays silent
 //	ANY  /file       responds with the content File, as the query describes
 //
 // The first execution of a request for /file, at whichever server, can behave differently from its repetitions:
 //
 //	size=BYTES      the size of the content
-//	framing=chunks  the response has chunks; framing=close: it ends with the connection
+//	framing=chunks  the response has chunks; framing=close: it ends with the connection; framing=events: it is an event stream
+//	chunk=BYTES     the response has chunks of this size, and no other headers; it is the connection's last
 //	stall=OFFSET    the first execution waits there until Release; stall=head: before it sends anything
 //	lag=OFFSET      a repetition waits there until Release
 //	invert=OFFSET   a repetition inverts this byte; the key may occur several times
 //	recut           a repetition cuts its chunks differently
+//	shorten=BYTES   a repetition has this size
+//	update          a repetition at the first execution's server inverts the first byte, as after an update of that server
 //	recount         a repetition has another Keep-Alive, as at Apache, which counts a connection's requests there
 //	login           a repetition sets another cookie
 //	poison          each execution ends the server's program
@@ -73,6 +77,7 @@ func (s Server) Run() error {
 	})
 	mux.HandleFunc("GET /news", func(w http.ResponseWriter, _ *http.Request) { sendPage(w, rand.Uint64()) })
 	mux.HandleFunc("GET /broken", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+	mux.HandleFunc("GET /socket", switchProtocols)
 	mux.HandleFunc("/file", s.sendFile)
 	return http.ListenAndServe(":80", mux)
 }
@@ -125,7 +130,7 @@ func sendParts(w http.ResponseWriter, stream io.Reader, size int) {
 }
 
 func (s Server) sendFile(w http.ResponseWriter, r *http.Request) {
-	isRepetition := !s.isFirstExecution(r)
+	isRepetition, wasFirstServer := s.recordExecution(r)
 	fmt.Fprintln(os.Stderr, r.Method, r.RequestURI)
 	_, _ = io.Copy(io.Discard, r.Body) // unread bytes would turn the FIN of a killed server into a RST
 	query := r.URL.Query()
@@ -133,9 +138,15 @@ func (s Server) sendFile(w http.ResponseWriter, r *http.Request) {
 		os.Exit(1)
 	}
 	file := File(number(query.Get("size")))
+	if isRepetition && query.Has("shorten") {
+		file.Size = number(query.Get("shorten"))
+	}
 	body := file.Reader()
 	waitAt := query.Get("stall")
-	cut := partSize
+	cut := int64(partSize)
+	if query.Has("chunk") {
+		cut = number(query.Get("chunk"))
+	}
 	header := w.Header()
 	header.Set("Content-Type", "application/octet-stream")
 	header.Set("X-Server", s.Name)
@@ -144,6 +155,8 @@ func (s Server) sendFile(w http.ResponseWriter, r *http.Request) {
 	switch query.Get("framing") {
 	case "":
 		header.Set("Content-Length", fmt.Sprint(file.Size))
+	case "events":
+		header.Set("Content-Type", "text/event-stream")
 	case "close":
 		header.Set("Transfer-Encoding", "identity") // net/http then sends neither this header nor a length
 	}
@@ -156,6 +169,9 @@ func (s Server) sendFile(w http.ResponseWriter, r *http.Request) {
 		for _, offset := range query["invert"] {
 			body = content.Invert(body, []int64{number(offset)})
 		}
+		if query.Has("update") && wasFirstServer {
+			body = content.Invert(body, []int64{0})
+		}
 		if query.Has("recut") {
 			cut++
 		}
@@ -163,19 +179,34 @@ func (s Server) sendFile(w http.ResponseWriter, r *http.Request) {
 			header.Set("Set-Cookie", "session="+Secret+"2")
 		}
 	}
+	send := func(part io.Reader) { sendParts(w, part, int(cut)) }
+	if query.Has("chunk") {
+		response, err := beginChunks(w, file.Size, cut)
+		if err != nil {
+			return
+		}
+		send = response.send
+	}
+	s.sendWithWait(send, body, waitAt)
+}
+
+// sendWithWait sends a body, and waits at an offset or before the head, unless waitAt is empty.
+func (s Server) sendWithWait(send func(io.Reader), body io.Reader, waitAt string) {
 	if offset := number(waitAt); offset >= 0 {
-		sendParts(w, io.LimitReader(body, offset), cut)
+		send(io.LimitReader(body, offset))
 	}
 	if waitAt != "" {
 		s.waitForRelease()
 	}
-	sendParts(w, body, cut)
+	send(body)
 }
 
-// isFirstExecution reports whether no server has got this method and target before.
-func (s Server) isFirstExecution(r *http.Request) bool {
-	name := fmt.Sprintf("executed-%x", sha256.Sum256([]byte(r.Method+r.RequestURI)))
-	return os.Mkdir(filepath.Join(s.Dir, name), 0o755) == nil
+// recordExecution reports whether any server has got this method and target before, and whether this server got them first.
+func (s Server) recordExecution(r *http.Request) (isRepetition, wasFirstServer bool) {
+	link := filepath.Join(s.Dir, fmt.Sprintf("executed-%x", sha256.Sum256([]byte(r.Method+r.RequestURI))))
+	isRepetition = os.Symlink(s.Name, link) != nil
+	first, _ := os.Readlink(link) // after an error, no server counts as the first
+	return isRepetition, first == s.Name
 }
 
 func (s Server) waitForRelease() {

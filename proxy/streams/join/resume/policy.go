@@ -108,13 +108,13 @@ func (p *Policy) mustDetach(st *conn.StreamState) bool {
 // only if there is no other, and so is the drained source of a bridge.
 func (p *Policy) serversForRepeat(st *conn.StreamState) []*pool.Server {
 	others, own := p.choice.Candidates(st), p.service.Member(st.PrimaryLeg().Server)
+	hasClosed := st.Phase == conn.PhaseParked && st.PrimaryLeg().Ended
+	if len(others) == 0 && hasClosed && p.choice.MayUse(own) {
+		others = []*pool.Server{own}
+	}
 	source := p.requests.source
 	if source.exists && p.service.StateOf(source.server) == conn.ServerDrained && (len(others) == 0 || source.isOnlyHope) {
 		return []*pool.Server{p.service.Member(source.server)}
-	}
-	hasClosed := st.Phase == conn.PhaseParked && st.PrimaryLeg().Ended
-	if len(others) == 0 && hasClosed && p.choice.MayUse(own) {
-		return []*pool.Server{own}
 	}
 	return others
 }

@@ -9,7 +9,7 @@
 // In join schedules (plan.go), a simulated operator stops and restarts the servers in turn, and the real packages join and
 // session add them to the open connection again. The model then also checks J1 to J5 (proxy/dataplane/bpf/core/join.h), and that each
 // join succeeds in time unless a limit prevents it (joinlimits.go). Resume schedules do the same for HTTP, and check R1 to R5
-// (resume.go) and H1 to H5 (http.go).
+// (resume.go) and H1 to H5 (http.go). In chunk schedules (chunks.go), the servers cut different chunks, and the model checks R7.
 //
 // In hostile schedules (hostile.go), the client forges segments for its own connection, and the model checks P8 to P10. In backup
 // schedules (backup.go), only the backup has a fault, and the model checks P11.

@@ -104,7 +104,9 @@ func (u *CatchUp) leavePreviousServer(now time.Time, st *conn.StreamState) (hasL
 	if u.Size() == 0 || !isReady {
 		return false
 	}
-	u.requests.source = bridgeSource{server: u.server, exists: true}
+	if source := &u.requests.source; !source.exists || source.server != u.server {
+		*source = bridgeSource{server: u.server, exists: true}
+	}
 	if !st.PrimaryLeg().WasReset() {
 		u.conn.Send(conn.ResetLeg(u.attempt, u.bridge.from))
 	} else if standbysKnow := u.requests.shared.StandbysKnow; standbysKnow == nil || standbysKnow(now, u.conn.ID) {

@@ -23,6 +23,8 @@
 //     proxy/streams/join/hold.go.
 //   - R6: A drain also moves responses that are in progress. The drain ends when the leg to the drained server is gone. See
 //     proxy/streams/join/resume/requests.go.
+//   - R7: With one leg, the new server may cut a body into other chunks. The client gets bytes in new chunks only when no gateway
+//     can continue with the former leg. See proxy/streams/join/resume/bridge.go.
 //
 // With `legs: 1`, further rules say when a connection changes its server. The gateway connects to a server only when a request is
 // waiting. Health checks decide where new requests go, but a failed check alone does not move a request in flight. An overloaded
@@ -39,18 +41,19 @@
 //   - H5: If a response has no length, the server's FIN passes at once, and never becomes a reset. The exception is a safe
 //     download of 1 MiB or more: the daemon checks the server's port, and resumes the download if the port refuses. See
 //     proxy/dataplane/bpf/core/close.h.
-//   - H6: Without `Content-Length`, a resume fails unless the new server catches up within 3 s, or is by then on course for 5 s,
-//     plus 1 s for each 8 MiB. This stops attempts to resume a live feed. See proxy/streams/join/resume/catchup.go.
-//   - H7: If both responses have the same strong `ETag`, only the headers that describe the content (docs/HTTP.md) must match.
-//     See proxy/streams/join/resume/head.go.
+//   - H6: Without `Content-Length`, `ETag` or `Last-Modified`, a resume fails unless the new server catches up within 3 s, or is by
+//     then on course for 5 s, plus 1 s for each 8 MiB. This stops attempts to resume a live feed. See
+//     proxy/streams/join/resume/catchup.go.
+//   - H7: Interim responses and the headers that describe the connection are not compared. If both responses have the same strong
+//     `ETag`, only the headers that describe the content (docs/HTTP.md) must match. See proxy/streams/join/resume/head.go.
 //   - H8: The default health check (docs/BALANCING.md) adds little load, and never makes the service refuse all clients. See
 //     proxy/servers/health/request.go.
 //   - H9: When a server returns or is added, each connection's next request is balanced again. While clients wait at a server's
 //     `maxconn`, connections are detached after each response. See proxy/streams/join/connset.go,
 //     proxy/streams/join/pool/maxconn.go.
-//   - H10: The gateway never repeats a forwarded write, or a GET whose body could hide a request. If such a request's leg ignores
-//     probes for `lag.limit` at a server that is down while another server is up, the client gets a reset. A takeover loses the
-//     open requests, so a leg that then ignores probes for 3 s at such a server ends the same way. See
+//   - H10: The gateway never repeats a forwarded write, or a GET whose body could hide a request. If the leg of such a request
+//     or of a stream ignores probes for `lag.limit` at a server that is down while another server is up, the client gets a reset. A
+//     takeover loses the open requests, so a leg that then ignores probes for 3 s at such a server ends the same way. See
 //     proxy/streams/join/resume/probe.go.
 //   - H11: When session memory or the ring buffer runs short, the client that uses the most loses its protection first. So does a
 //     client that takes a large part of the parser's time. See proxy/streams/join/table.go, proxy/streams/join/budget.go,
@@ -62,7 +65,8 @@
 // for the daemon). For each safe request, the daemon stores the request, the response's head, and the digest at the start of the
 // response. It forgets them when the client has acknowledged the whole response.
 //
-// Bodies are normally not copied to the daemon (proxy/dataplane/bpf/tc/http_lengths.h).
+// Bodies are normally not copied to the daemon (proxy/dataplane/bpf/tc/http_lengths.h). Of a chunked body, the daemon stores the
+// sizes of the chunks (protocol.ChunkLayout).
 //
 // # A server fails
 //
@@ -100,6 +104,24 @@
 // round is the last. A server that joins as a backup needs no such pause. It becomes a lagging backup after its first round, and
 // the data plane continues the comparison.
 //
+// # Other chunks
+//
+// The daemon puts the new server's data into the client's chunks (protocol.Rechunker), so the digest and the repair of lost bytes
+// work as for any body. A digest of the decoded data would not do: the daemon skips large chunks unseen, and a client that has lost
+// packets needs the old framing again.
+//
+// Unless both streams then stand at the same place in a chunk, the client needs a bridge: the rest of its open chunk, and the size
+// of a chunk that ends where the server's does. Between steps 4 and 5:
+//
+//  1. The client has acknowledged all compared bytes, and the connection is parked.
+//  2. The daemon prepares the bridge from the new server's next bytes.
+//  3. The data plane resets the former leg, and the standbys confirm that. A server that had missed its RST could otherwise
+//     continue its own chunk after a takeover.
+//  4. The daemon sends the bridge, and retransmits it like lost bytes. The data plane digests and taps it like any response, so
+//     the next resume needs no special case.
+//
+// From step 3 to the switch-on the connection has no leg, so a takeover or a crash of the daemon resets the client.
+//
 // # A connection without a leg
 //
 // No server has seen the held request of a detached connection (H1), so even a POST may go to any server. A write that was
@@ -126,7 +148,10 @@
 //
 //   - Requesting only the rest, with `Range` and `If-Range`, would save the time for repeating the beginning. But nginx derives
 //     its strong `ETag` from a file's time and size, so it can respond with 206 for a wholly different file. The client would get
-//     a mix of both files.
+//     a mix of both files. An overlap is no proof either: two disk images can have the same empty region.
+//   - An event stream could be continued by asking another server for the events after the client's `Last-Event-ID`. But if a queue
+//     feeds the stream, each event goes to only one request. The gateway's request then takes an event that the client never gets,
+//     and during a drain the client sees no error. No comparison can prevent that, because the request itself does the harm.
 //   - Letting the new server catch up as a backup in the data plane would save the copies to the daemon, but sequence numbers can
 //     be compared only up to 1 GiB apart.
 package resume

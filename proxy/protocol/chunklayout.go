@@ -52,6 +52,11 @@ func (s *sizeStyle) appendLine(dst []byte, size uint64) []byte {
 // ReadChunks is like Read while InChunks is true, and records the chunks in layout. It stops before the trailers.
 func (r *ResponseParser) ReadChunks(data []byte, layout *ChunkLayout) (n int) {
 	for n < len(data) && r.InChunks() {
+		if r.state == inChunkEnd && r.line.isUnbegun() && bytes.HasPrefix(data[n:], crlf) { // this shortcut pays for the layout
+			r.state = inChunkSize
+			n += len(crlf)
+			continue
+		}
 		isSizeLine := r.state == inChunkSize
 		consumed, _ := r.next(data[n:])
 		switch piece := data[n : n+consumed]; {

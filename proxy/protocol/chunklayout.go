@@ -9,14 +9,21 @@ import (
 	"sttcp/proxy/protocol/codec"
 )
 
+// layoutBlock is the size in bytes from which a block of a ChunkLayout is full. A single growing buffer would be copied, and the
+// daemon would fall behind all its connections meanwhile.
+const layoutBlock = 60 << 10
+
 // ChunkLayout records where a server has cut a chunked body (RFC 9112, 7.1), so that a Rechunker can produce the same bytes again
 // from the body's data. A chunk usually takes two or three bytes. The zero value is ready for the beginning of a body.
+//
+// Each complete size line is an entry that begins with a varint. If that is even, it is twice the chunk's size, and the line has the
+// current style. If it is odd, it is twice the line's length plus one; the line itself follows, and sets the style.
 type ChunkLayout struct {
-	// entries has a varint for each complete size line. If it is even, it is twice the chunk's size, and the line has the current
-	// style. If it is odd, the line itself follows, and sets the style; the varint is then twice the line's length, plus one.
-	entries []byte
-	style   sizeStyle // after the last entry
-	open    []byte    // the beginning of an incomplete size line
+	full     [][]byte  // blocks of entries
+	fullSize int       // sum of their capacities
+	entries  []byte    // the last block
+	style    sizeStyle // after the last entry
+	open     []byte    // the beginning of an incomplete size line
 }
 
 // sizeStyle is how a server writes the line before a chunk. The zero value is the usual style, such as "1f4\r\n".
@@ -78,6 +85,10 @@ func (l *ChunkLayout) endLine(rest []byte, size uint64) {
 		line = append(l.open, rest...)
 		l.open = nil
 	}
+	if len(l.entries) >= layoutBlock {
+		l.full, l.fullSize = append(l.full, l.entries), l.fullSize+cap(l.entries)
+		l.entries = make([]byte, 0, layoutBlock+lineBeginning)
+	}
 	var buffer [lineBeginning]byte
 	if bytes.Equal(line, l.style.appendLine(buffer[:0], size)) {
 		l.entries = binary.AppendUvarint(l.entries, 2*size)
@@ -89,13 +100,20 @@ func (l *ChunkLayout) endLine(rest []byte, size uint64) {
 
 // layoutCursor is a position between two entries of a ChunkLayout. The zero value is the beginning.
 type layoutCursor struct {
-	offset int
-	style  sizeStyle
+	block, offset int
+	style         sizeStyle
 }
 
 // appendLine appends the size line at a position, and returns the position after it. The last line may be incomplete or empty.
 func (l *ChunkLayout) appendLine(dst []byte, at layoutCursor) (line []byte, next layoutCursor) {
-	entry, n := binary.Uvarint(l.entries[at.offset:])
+	if at.block < len(l.full) && at.offset == len(l.full[at.block]) {
+		at.block, at.offset = at.block+1, 0
+	}
+	rest := l.entries
+	if at.block < len(l.full) {
+		rest = l.full[at.block]
+	}
+	entry, n := binary.Uvarint(rest[at.offset:])
 	if n <= 0 {
 		return append(dst, l.open...), at
 	}
@@ -103,9 +121,10 @@ func (l *ChunkLayout) appendLine(dst []byte, at layoutCursor) (line []byte, next
 	if entry%2 == 0 {
 		return at.style.appendLine(dst, entry/2), at
 	}
-	line = l.entries[at.offset:]
+	line = rest[at.offset:]
 	line = line[:min(uint64(len(line)), entry/2)]
-	return append(dst, line...), layoutCursor{offset: at.offset + len(line), style: styleOf(line)}
+	at.offset, at.style = at.offset+len(line), styleOf(line)
+	return append(dst, line...), at
 }
 
 // Size returns the layout's memory use in bytes. It is 0 for nil.
@@ -113,11 +132,16 @@ func (l *ChunkLayout) Size() int {
 	if l == nil {
 		return 0
 	}
-	return int(unsafe.Sizeof(*l)) + cap(l.entries) + cap(l.open) + cap(l.style.extension)
+	return int(unsafe.Sizeof(*l)) + l.fullSize + cap(l.entries) + cap(l.open) + cap(l.style.extension)
 }
 
 // Transcode encodes or decodes the layout.
 func (l *ChunkLayout) Transcode(c *codec.Codec) {
+	l.fullSize = 0
+	codec.List(c, &l.full, func(block *[]byte) {
+		c.Bytes(block)
+		l.fullSize += cap(*block)
+	})
 	c.Bytes(&l.entries, &l.open, &l.style.extension)
 	c.Bool(&l.style.isUpper)
 	codec.Number(c, &l.style.width, lineBeginning)

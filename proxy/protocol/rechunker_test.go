@@ -115,12 +115,17 @@ func TestOtherBodyDoesNotFit(t *testing.T) {
 	}
 }
 
-func TestLayoutIsSmall(t *testing.T) {
-	const chunks = 1000
+// The layout has several blocks.
+func TestLongLayout(t *testing.T) {
+	const chunks = 100_000
+	text := strings.Repeat("a", 80*chunks)
 	for _, style := range []string{"%x", "%X", "%08x", "%x;a=b"} {
-		layout := layoutOf(t, inChunks(strings.Repeat("a", 200*chunks), style, 171, 229), 1500)
-		if len(layout.entries) > 2*chunks+20 {
-			t.Errorf("%d chunks in the style %q take %d bytes", chunks, style, len(layout.entries))
+		body := inChunks(text, style, 75, 85)
+		if size := layoutOf(t, body, 1500).Size(); size < 2*chunks || size > 3*chunks {
+			t.Errorf("%d chunks in the style %q take %d bytes", chunks, style, size)
+		}
+		if _, ok := resume(t, body[:len(body)-100], inChunks(text, "%x", 4096), 1<<20); !ok {
+			t.Errorf("the body in the style %q is not resumed", style)
 		}
 	}
 }

@@ -140,7 +140,6 @@ var crashMistakes = []mutation{
 
 // chunkMistakes are found by schedules whose servers cut different chunks.
 var chunkMistakes = []mutation{
-	{"a standby keeps the leg before a bridge", "recorded_state", "return is_live(leg) ? LEG_RECOVERING : leg->state;", 0},
 	{"no bridge passes", "pass_bridge", "return;", 0},
 	{"a connection cannot rest after a bridge", "record_bridged", "return;", 0},
 }

@@ -186,6 +186,9 @@ var daemonMistakes = map[string]mutate.Mutation{
 	"R3: the digests are not compared": {
 		File: "../../proxy/streams/join/resume/catchup.go", Old: "&& u.digest != u.goal", New: "&& false",
 	},
+	"P3: a bridge does not wait for the standbys": {
+		File: "../../proxy/streams/join/resume/bridge.go", Old: "standbysKnow == nil || standbysKnow(now, u.conn.ID)", New: "standbysKnow == nil || true",
+	},
 	"H1: an idle connection gets a leg": {
 		File: "../../proxy/streams/join/resume/policy.go", Old: "p.conn.CanJoinNow() && p.conn.HasHeldRequest()", New: "p.conn.CanJoinNow()",
 	},
@@ -202,7 +205,7 @@ var daemonMistakes = map[string]mutate.Mutation{
 func TestMistakesOfDaemon(t *testing.T) {
 	for name, m := range daemonMistakes {
 		t.Run(name, func(t *testing.T) {
-			out, hasRun := m.Test(t, "^TestResumes$")
+			out, hasRun := m.Test(t, "^Test(Resumes|Chunks)$")
 			rule, _, _ := strings.Cut(name, " ")
 			_, finding, isFound := strings.Cut(out, "): "+rule)
 			if hasRun && !isFound {

@@ -5,8 +5,11 @@ import (
 	"strings"
 	"testing"
 
+	"sttcp/e2e/harness/lab"
 	"sttcp/e2e/harness/rig"
 	"sttcp/e2e/harness/rig/webapp"
+	"sttcp/e2e/harness/world"
+	"sttcp/proxy/operator/status"
 )
 
 // hugeChunks is the query of a response whose chunks are longer than all buffers, so that a bridge lasts until the client reads on.
@@ -43,6 +46,8 @@ func TestDrainWaitsForSourceOfBridge(t *testing.T) {
 	r := &fileRequest{query: hugeChunks + "&update"}
 	first, second := v.drainIntoBridge(r)
 	v.Operate("server", "ready", first)
+	v.AwaitStatusOf(v.conn, "the bridge's server", func(c status.Connection) bool { return c.Primary == second })
+	v.Refused("1 are cut off from it", "server", "maint", second)
 	if out, err := v.Gateway.Command(v.Ctx, "server", "drain", second, "--timeout", "2s"); err == nil || !strings.Contains(out, "not safe") {
 		t.Errorf("the drain prints %s (%v)", out, err)
 	}
@@ -61,5 +66,18 @@ func TestDrainKeepsServerWithLongerBody(t *testing.T) {
 	checkDrainWaits(v.World, server)
 	v.waitFailedRepetition(r)
 	v.Must(webapp.Release(v.Lab.Dir))
+	v.checkResult(r, theFile)
+}
+
+// TestResumeWithLittleMemory checks that a response which the status calls protected survives, although the gateway has little
+// more memory than its session needs.
+func TestResumeWithLittleMemory(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	w.Serve(rig.StartWebApp)
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "80", Extra: world.WebProtocol}}, NodeKeys: "session_memory: 65536"})
+	v := &fixture{World: w, conn: w.Dial(lab.VIP4, 80)}
+	r := &fileRequest{query: "chunk=1000&recut&stall=1048576"}
+	v.kill(v.download(r))
 	v.checkResult(r, theFile)
 }

@@ -51,7 +51,7 @@ func TestDrainClosesStreams(t *testing.T) {
 	streams := []*rig.Conn{v.openStream("/socket"), v.openStream("/file?size=1&framing=events&stall=0"), v.openStream("/socket")}
 	server := v.AwaitStatusOf(streams[0], "its server", func(status.Connection) bool { return true }).Primary
 	out, err := v.Gateway.Command(v.Ctx, "server", "drain", server, "--timeout", "300ms")
-	if err == nil || !strings.Contains(out, "waiting until 3 WebSockets or event streams end") || strings.Count(out, "--close-streams") != 2 {
+	if err == nil || !strings.Contains(out, "waiting until the WebSockets and event streams end (3)") || strings.Count(out, "--close-streams") != 2 {
 		t.Errorf("the drain without the flag prints %s (%v)", out, err)
 	}
 	v.Operate("server", "ready", server)
@@ -83,6 +83,32 @@ func TestDrainClosesStreams(t *testing.T) {
 	v.checkResult(chat, theFile)
 	<-drained // it may have timed out while the chat ended
 	v.Operate("server", "drain", server)
+}
+
+// TestReadyStopsClosingStreams makes the server ready again while a drain is resetting its streams.
+func TestReadyStopsClosingStreams(t *testing.T) {
+	t.Parallel()
+	v := newFixture(t, oneServer)
+	first := v.openStream("/socket")
+	v.openStream("/socket")
+	server := v.AwaitStatusOf(first, "its server", func(status.Connection) bool { return true }).Primary
+	drained := make(chan error)
+	go func() {
+		_, err := v.Gateway.Command(v.Ctx, "server", "drain", server, "--close-streams", "--timeout", "1m")
+		drained <- err
+	}()
+	hasOneStream := func() error {
+		if svc := v.Service("svc"); svc.Protection.Streams != 1 {
+			return fmt.Errorf("the service is %+v", svc)
+		}
+		return nil
+	}
+	v.Until("the first reset", hasOneStream)
+	v.Operate("server", "ready", server)
+	if err := <-drained; err == nil || !strings.Contains(err.Error(), "ready again") {
+		t.Errorf("the drain ends with the error %v", err)
+	}
+	v.Must(hasOneStream())
 }
 
 // TestDeadMachineEndsWebSocket checks that the client does not wait for ever at a server that sends nothing (H10).

@@ -28,6 +28,15 @@ type Connection struct {
 	Joins   JoinReport     // read just after Conn, so it may be slightly newer
 }
 
+// withBridge shows the source of a bridge as the connection's primary. The data plane still has the leg that was given up, but the
+// client now depends on that source.
+func (c Connection) withBridge() Connection {
+	if c.Joins.HasBridge && c.HasPrimary() {
+		c.Legs, c.Primary = []conn.Leg{{Server: c.Joins.BridgeSource, Up: true}}, 0
+	}
+	return c
+}
+
 const (
 	// RestFor is how long a connection must go without packets to be considered idle.
 	RestFor = 100 * time.Millisecond

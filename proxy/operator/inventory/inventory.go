@@ -131,7 +131,7 @@ func (in *Inventory) Walk(yield func(Connection) bool) error {
 		if s == nil {
 			return true
 		}
-		return yield(Connection{Conn: c, Service: s, Joins: in.source.Report(s, c.ID)})
+		return yield(Connection{Conn: c, Service: s, Joins: in.source.Report(s, c.ID)}.withBridge())
 	}
 	for _, c := range in.inWorkers() {
 		if !wantsMore(c) {

@@ -104,9 +104,6 @@ func (c Connection) Risk(without uint16, tolerated ...RiskKind) Risk {
 	if !c.HasPrimary() {
 		return Risk{Kind: NoBackup, service: c.Service}
 	}
-	if c.Joins.HasBridge && c.Joins.BridgeSource == without {
-		return Risk{Kind: firstOf([]riskCondition{{NotMovedYet, true}}, tolerated), service: c.Service}
-	}
 	for _, lost := range c.legsAt(without) {
 		risk := Risk{service: c.Service, riskReason: c.Joins.Standing()}
 		if len(c.Legs) == 2 {

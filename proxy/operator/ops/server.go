@@ -217,7 +217,7 @@ func (o *runningOperation) drain(ctx context.Context) error {
 	o.conclude(rest, "It is not safe to stop %s yet: these connections would be lost. "+
 		"To wait for them, repeat the command with --timeout.", o.Name)
 	if left, err := o.gather(ctx, selectNeedsServer, all...); err == nil && left.Streams > 0 && !o.ClosesStreams {
-		o.conclude(inventory.ConnSummary{}, "%d of them are WebSockets or event streams, which --close-streams resets.", left.Streams)
+		o.conclude(inventory.ConnSummary{}, "--close-streams would reset the WebSockets and event streams among them (%d).", left.Streams)
 	}
 	return o.unfinished(waitErr)
 }
@@ -345,29 +345,42 @@ func (o *runningOperation) withdrawsServer() bool {
 }
 
 // countLosses returns the losses for each service in the inventory, by name, if the operation withdraws the server.
-func (o *runningOperation) countLosses(connections *inventory.Inventory) map[string]affectedConns {
+func (o *runningOperation) countLosses(connections *inventory.Inventory) (map[string]affectedConns, error) {
 	if !o.withdrawsServer() {
-		return nil
+		return nil, nil
 	}
 	counts := map[string]affectedConns{}
 	for _, s := range connections.Services {
 		counts[s.Name] = affectedConns{}
 	}
-	connections.CountByClass(func(c conn.Conn, n int) {
-		s := connections.Service(c.Service)
-		if s == nil || c.State == conn.StateOpening || !c.HasOpenLeg(s.Servers[o.target].ID) {
+	add := func(c inventory.Connection, n int) {
+		if c.State == conn.StateOpening || !c.HasOpenLeg(c.Service.Servers[o.target].ID) {
 			return
 		}
-		sum := counts[s.Name]
+		sum := counts[c.Service.Name]
 		sum.All += n
-		if risk := o.riskOf(inventory.Connection{Conn: c, Service: s}); risk.Kind.IsUnverified() { // no session can avert the loss
+		if risk := o.riskOf(c); risk.Kind.IsUnverified() { // a session may avert the loss, but cannot promise that
 			sum.Unverified += n
 		} else if risk.Exists() {
 			sum.Closed += n
 		}
-		counts[s.Name] = sum
+		counts[c.Service.Name] = sum
+	}
+	mayHaveBridges := false // only a scan of the table finds their servers
+	connections.CountByClass(func(c conn.Conn, n int) {
+		if s := connections.Service(c.Service); s != nil {
+			add(inventory.Connection{Conn: c, Service: s}, n)
+			mayHaveBridges = mayHaveBridges || s.Resumes() && c.HasPrimary() && c.Legs[c.Primary].WasReset()
+		}
 	})
-	return counts
+	if !mayHaveBridges {
+		return counts, nil
+	}
+	return counts, connections.Each(func(c inventory.Connection) {
+		if c.Joins.HasBridge {
+			add(c, 1)
+		}
+	})
 }
 
 // costForClients describes the effect on connections that lose their leg immediately, and reports whether any of them may be

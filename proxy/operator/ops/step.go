@@ -176,14 +176,15 @@ func (s gatewayStep) check(action servers.Action, services int) error {
 // an error, a worker's connections are missing from the counts.
 func (o *runningOperation) count(services []*catalog.Service) (gatewayStepResult, error) {
 	connections := o.inventory(services...)
-	f := gatewayStepResult{Losses: o.countLosses(connections), Loads: map[string]servers.ConnCounts{}}
+	losses, err := o.countLosses(connections)
+	f := gatewayStepResult{Losses: losses, Loads: map[string]servers.ConnCounts{}}
 	loads := o.group.Loads(connections)
 	for _, s := range services {
 		for server, load := range loads[s.Index] {
 			f.Loads[s.FullName(server)] = load
 		}
 	}
-	return f, connections.Workers.Err()
+	return f, cmp.Or(err, connections.Workers.Err())
 }
 
 // loadsOf converts r.Loads, which is keyed by name, to the form that Group.Do takes: indexed by service and then by server.

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sttcp/proxy/operator/inventory"
+	"sttcp/proxy/servers"
 	"sttcp/proxy/types/catalog"
 	"sttcp/proxy/types/conn"
 )
@@ -54,9 +55,10 @@ func (o *runningOperation) listNeeding(services []*catalog.Service) (f gatewaySt
 }
 
 // closeStreams implements stepCloseStreams: it lists the connections that need the server, and resets the streams that are due. The
-// last tenth of the timeout is left for the drain to see that they have ended.
+// last tenth of the timeout is left for the drain to see that they have ended. It skips a service in which another command has made
+// the server ready again.
 func (o *runningOperation) closeStreams(services []*catalog.Service) (gatewayStepResult, error) {
-	f, streams, err := o.listNeeding(services)
+	f, streams, err := o.listNeeding(only(services, func(s *catalog.Service) bool { return o.server(s).AdminState != servers.Ready }))
 	now := time.Now()
 	if o.pacer.end.IsZero() {
 		o.pacer.end = now.Add(o.deadline.Sub(now) / 10 * 9)
@@ -69,5 +71,5 @@ func (o *runningOperation) closeStreams(services []*catalog.Service) (gatewaySte
 
 // describeStreams returns a Progress.Waiting for a drain that waits only for streams.
 func describeStreams(count int) string {
-	return fmt.Sprintf("until %d WebSockets or event streams end, which may never happen; --close-streams resets them", count)
+	return fmt.Sprintf("until the WebSockets and event streams end (%d), which may never happen; --close-streams resets them", count)
 }

@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"sttcp/proxy/operator/inventory"
+	"sttcp/proxy/protocol/session"
 	"sttcp/proxy/streams/join"
 	"sttcp/proxy/types/conn"
 )
@@ -80,7 +81,7 @@ func (sum *connCounts) subtractSessions(sessions join.Counters) {
 		if riskReason.Obstacle.IsReadStream() {
 			sum.ReadStreams += n
 		}
-		if riskReason.Obstacle.IsWriteStream() {
+		if riskReason.Obstacle == session.EventStreamOfWrite {
 			sum.WriteStreams += n
 		}
 	}

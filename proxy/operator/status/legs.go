@@ -34,7 +34,7 @@ func streamsWithOneLeg(s *state.Service, n connCounts) (f Finding, ok bool) {
 	if n.ReadStreams == 0 || s.Config.Acknowledges(configs.NoteNeedsTwoLegs) {
 		return Finding{}, false
 	}
-	text := fmt.Sprintf("service %s: %d WebSockets or event streams would end with their server. To keep them, %s. "+
+	text := fmt.Sprintf("service %s: WebSockets and event streams that answer a GET would end with their server (open now: %d). To keep them, %s. "+
 		"If their clients reconnect, add acknowledge: [%s]", s.Name, n.ReadStreams, inventory.TwoLegsRemedy, configs.NoteNeedsTwoLegs)
 	return Finding{Kind: StreamsWithOneLeg, Service: s.Name, Text: text}, true
 }

@@ -94,7 +94,7 @@ func TestRiskWithResume(t *testing.T) {
 		{func(r *resuming) { r.report.Obstacle = session.Upgraded }, inventory.NeedsTwoLegs, ""},
 		{func(r *resuming) { r.report.Obstacle = session.EventStream }, inventory.NeedsTwoLegs, ""},
 		{func(r *resuming) { r.report.Obstacle = session.EventStreamOfWrite }, inventory.Obstacle, ""},
-		{func(r *resuming) { r.report.Obstacle = session.UpgradedByWrite }, inventory.Obstacle, ""},
+		{func(r *resuming) { r.report.Obstacle = session.OtherProtocol }, inventory.Obstacle, ""},
 		{func(r *resuming) { r.report.Obstacle = "it has carried urgent data" }, inventory.Obstacle, ""},
 		{func(r *resuming) { r.report.Position = session.NeedsClient }, inventory.NotRepeatable, ""},
 		{func(r *resuming) { r.report.Failure = join.OptionsDiffer }, inventory.MoveFailed, ""},

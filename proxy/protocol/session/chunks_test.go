@@ -50,9 +50,9 @@ func TestStreams(t *testing.T) {
 		{[]string{login, events}, httpLoggedIn, true},
 		{[]string{post, events}, EventStreamOfWrite, false},
 		{[]string{httpGet, events + "0\r\n\r\n"}, "", false},
-		{[]string{httpGet, upgrade}, Upgraded, true},
+		{[]string{"GET / HTTP/1.1\r\nUpgrade: WebSocket\r\n\r\n", upgrade}, Upgraded, true},
 		{[]string{login, upgrade}, Upgraded, true},
-		{[]string{post, upgrade}, UpgradedByWrite, true},
+		{[]string{"GET / HTTP/1.1\r\nUpgrade: h2c\r\n\r\n", upgrade}, OtherProtocol, false},
 	} {
 		s := copyOf(t, play(rulesOf(t, "protocol: http"), c.turns, atOnce))
 		if s.Obstacle() != c.obstacle || s.MayNeverEnd() != c.mayNeverEnd {

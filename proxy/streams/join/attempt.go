@@ -238,11 +238,12 @@ func (a *attempt) forbidsRetry(reason FailureReason) bool {
 
 func (a *attempt) serverOptions() conn.TCPOptions { return a.service.Server(a.server.ID).TCPOptions }
 
-// size returns the size of the join's buffers in bytes.
+// size returns the size of the join's buffers in bytes. It omits the bytes that a resume is about to compare: the window that all
+// resumes share limits them, and a small budget would otherwise end each resume that it has kept possible.
 func (a *attempt) size() int {
-	size := len(a.replay.unacked) + len(a.replay.unmatched) + a.replay.ahead.Size()
+	size := len(a.replay.unacked) + a.replay.ahead.Size()
 	if r := a.requests.CatchUp(); r != nil {
-		size += r.Size()
+		return size + r.Size()
 	}
-	return size
+	return size + len(a.replay.unmatched)
 }

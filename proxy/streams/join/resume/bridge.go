@@ -12,7 +12,8 @@ import (
 // in the package comment describes the steps.
 
 const (
-	// maxBridge is how many bytes of a bridge may wait for the client before the joining server's window closes.
+	// maxBridge is how many bytes of a bridge may wait for the client before the joining server's window closes. Many bridges at
+	// once get less, so that paused clients do not fill node.session_memory.
 	maxBridge = 256 << 10
 	// firstWindowProbe and lastWindowProbe are the shortest and the longest time between two probes of a client's closed window.
 	firstWindowProbe, lastWindowProbe = time.Second, 2 * time.Minute
@@ -75,7 +76,7 @@ func (u *CatchUp) extendBridge(server []byte) (rest []byte) {
 
 // bridgeRoom returns how many more bytes the bridge needs from the server, as far as it has room for them.
 func (u *CatchUp) bridgeRoom() int64 {
-	return int64(min(u.rechunker.Missing()+1, max(maxBridge-u.Size(), 0)))
+	return int64(min(u.rechunker.Missing()+1, max(min(maxBridge, u.share())-u.Size(), 0)))
 }
 
 // HasBridgeToSend reports whether the client is still to receive bytes of a bridge that no other leg could give it.
@@ -100,7 +101,7 @@ func (u *CatchUp) SendBridge(now time.Time, st *conn.StreamState) (hasSent bool)
 // bridge, not even after a takeover. A server that works is kept until the bridge is complete or fills its buffer, because the
 // joining server may still turn out to have a shorter body (R3).
 func (u *CatchUp) leavePreviousServer(now time.Time, st *conn.StreamState) (hasLeft bool) {
-	isReady := u.conn.HasFailed || !u.NeedsBridge() || u.Size() >= maxBridge
+	isReady := u.conn.HasFailed || !u.NeedsBridge() || u.bridgeRoom() == 0
 	if u.Size() == 0 || !isReady {
 		return false
 	}

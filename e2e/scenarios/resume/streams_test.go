@@ -98,7 +98,7 @@ func TestReadyStopsClosingStreams(t *testing.T) {
 		drained <- err
 	}()
 	hasOneStream := func() error {
-		if svc := v.Service("svc"); svc.Protection.Streams != 1 {
+		if svc := v.Service("svc"); svc.Connections != 2 { // the other one is the fixture's
 			return fmt.Errorf("the service is %+v", svc)
 		}
 		return nil

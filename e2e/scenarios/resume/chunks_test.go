@@ -81,3 +81,18 @@ func TestResumeWithLittleMemory(t *testing.T) {
 	v.kill(v.download(r))
 	v.checkResult(r, theFile)
 }
+
+// TestOtherChunksBehindTLS checks that the worker's connection to a server is bridged like a client's.
+func TestOtherChunksBehindTLS(t *testing.T) {
+	t.Parallel()
+	w := world.New(t, lab.Options{})
+	w.Serve(rig.StartWebApp)
+	site := w.NewSite("web")
+	keys := world.WebProtocol + "\n" + site.Termination()
+	w.MustStart(rig.Config{Services: []rig.Service{{Name: "svc", Ports: "443", Servers: world.PlainServers, Extra: keys}}})
+	v := &fixture{World: w, conn: w.Dial(lab.VIP4, 443)}
+	w.Must(v.conn.Encrypt(site))
+	r := &fileRequest{query: "chunk=5000&recut&stall=1048576"}
+	v.kill(v.download(r))
+	v.checkResult(r, theFile)
+}

@@ -96,6 +96,9 @@ func (p *plane) checkBridge(was *coreConn) {
 	if !hasGivenUpLeg(was) {
 		w.violated("R7: the client gets a bridge, and the previous leg is not reset")
 	}
+	if p == w.plane && w.second != nil && hasLeg(&w.replication.applied, uint8(c.primary)) {
+		w.violated("R7: the client gets a bridge, and the standby still has the previous leg")
+	}
 }
 
 // wasBridgeInterrupted reports whether a connection was reset because it lost its gateway or its daemon within a bridge. A reload

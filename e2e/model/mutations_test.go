@@ -141,7 +141,7 @@ var crashMistakes = []mutation{
 // chunkMistakes are found by schedules whose servers cut different chunks.
 var chunkMistakes = []mutation{
 	{"no bridge passes", "pass_bridge", "return;", 0},
-	{"a connection cannot rest after a bridge", "record_bridged", "return;", 0},
+	{"a connection cannot rest after a bridge", "record_bridged", "return;", 3182},
 }
 
 // pauseMistakes are found by schedules whose client pauses.

@@ -186,7 +186,7 @@ var daemonMistakes = map[string]mutate.Mutation{
 	"R3: the digests are not compared": {
 		File: "../../proxy/streams/join/resume/catchup.go", Old: "&& u.digest != u.goal", New: "&& false",
 	},
-	"P3: a bridge does not wait for the standbys": {
+	"R7: a bridge does not wait for the standbys": {
 		File: "../../proxy/streams/join/resume/bridge.go", Old: "standbysKnow == nil || standbysKnow(now, u.conn.ID)", New: "standbysKnow == nil || true",
 	},
 	"H1: an idle connection gets a leg": {

@@ -62,8 +62,7 @@ var webRows = []row{
 		note: "two legs; both servers must send the same events",
 		limits: "An event with a server's own time or id needs a `compare.mask`. Comments that each server sends by its own " +
 			"timer make the streams differ. The gateway cannot add a restarted server to an open stream, or resume the stream " +
-			"there. Let the application end each stream after some minutes: a browser then asks again with `Last-Event-ID`, and " +
-			"`drain` can finish.",
+			"there. `drain --close-streams` resets it, and a browser then asks again with `Last-Event-ID`.",
 		config:   "applications/event-stream.yaml",
 		settings: "threads = 4", settingsIn: "`gunicorn.conf.py`",
 		killed: survives, serviced: delaysDrain, gatewayLost: survives,

@@ -158,13 +158,15 @@ func TestProbesReachEncryptedServer(t *testing.T) {
 		c := w.DialTLS(site, lab.VIP4, 443)
 		w.Must(c.Send("POST /slow HTTP/1.1\r\nHost: web\r\n\r"))
 		begun := w.AwaitStatusOf(c, "the response to begin", func(now status.Connection) bool { return now.Out > 0 })
-		_, err := w.Lab.Host(begun.Primary).DropArriving(lostPackets)
+		repair, err := w.Lab.Host(begun.Primary).DropArriving(lostPackets)
 		w.Must(err)
 		response, err := http.ReadResponse(c.Reader, nil)
 		if err == nil {
 			_, err = io.Copy(io.Discard, response.Body)
 		}
 		w.WaitUnhealthy(begun.Primary)
+		w.Must(repair()) // a leg is given up only while another server is up
+		w.WaitStates("s1 up, s2 up")
 		return err
 	}
 	w.Must(postDuring("tcp flags & syn == syn"))
